@@ -245,6 +245,7 @@ func TestClusterLeaderLacksJWT(t *testing.T) {
 
 // A forwarded request must not hold up the connection on which the account's JWT arrives.
 func TestClusterCacheResolverDoesNotStallRequests(t *testing.T) {
+	t.Parallel()
 	o := newOperator(t)
 	acc := o.account("A")
 	acc.Limits.DiskStorage = 1 << 20

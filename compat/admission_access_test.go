@@ -244,6 +244,7 @@ func testRevocation(t *testing.T, way string) {
 
 // TestSecurityWebSocketAuthorization checks that the WebSocket port's credentials are valid there and nowhere else.
 func TestSecurityWebSocketAuthorization(t *testing.T) {
+	t.Parallel()
 	for _, main := range []string{"", "authorization { user: main, password: pw }"} {
 		p := &accessPort{address: freeAddress(t)}
 		p.Server = leafServer(t, "hub", nil, "", main,
@@ -262,6 +263,7 @@ func TestSecurityWebSocketAuthorization(t *testing.T) {
 
 // TestSecurityMappedUserWithPassword checks on both servers that a mapped certificate does not replace a password.
 func TestSecurityMappedUserWithPassword(t *testing.T) {
+	t.Parallel()
 	const accounts = `accounts { BOB { jetstream: enabled, users: [{user: "CN=bob", password: pw}] } }`
 	for _, server := range []string{"cleat", "nats-server"} {
 		for _, way := range []string{"TLS", "WebSocket", "leaf"} {

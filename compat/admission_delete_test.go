@@ -97,6 +97,7 @@ func testDeleteByFilterInFullBucket(t *testing.T) {
 
 // A listing needs either the range request or a consumer.
 func TestSecurityHTTPListingWithEitherPermission(t *testing.T) {
+	t.Parallel()
 	p, u := newHTTPPort(t, "", `accounts { A { jetstream: enabled, users: [{user: admin, password: pw},
 		{user: ranges, password: pw, permissions: {publish: ["$JS.API.STREAM.INFO.KV_t", "$JS.API.CLEAT.RANGE.KV_t.>"]}},
 		{user: watcher, password: pw, permissions: {publish: ["$JS.API.STREAM.INFO.KV_t", "$JS.API.CONSUMER.>"]}},

@@ -36,9 +36,9 @@ func admissionCell(way, guard string, test func(*testing.T)) {
 
 // TestSecurityAdmission runs all cells. Those of one guard share a pair of servers, each in accounts of its own.
 func TestSecurityAdmission(t *testing.T) {
+	t.Parallel()
 	for _, g := range admissionGuards {
 		t.Run(g.name, func(t *testing.T) {
-			t.Parallel()
 			var site *guardSite
 			if g.probe != nil {
 				site = newGuardSite(t, g)

@@ -97,6 +97,7 @@ func (h *heard) names(n int) (names []string) {
 // Who listens learns of everything that happens to streams and consumers, and of every call of the API, once in the
 // cluster, wherever he and the one who did it are connected.
 func TestClusterAdvisories(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, "")
 	nc := servers[0].Connect(t, nats.IgnoreDiscoveredServers(), nats.Name("somebody"))
 	js, err := jetstream.New(nc)
@@ -183,6 +184,7 @@ func TestClusterAdvisories(t *testing.T) {
 
 // An audit tells who asked for what, and what the answer was.
 func TestAudit(t *testing.T) {
+	t.Parallel()
 	// The readiness probe has its own account, because the advisory for its request can arrive after a test subscribes.
 	s := process.New(t, `accounts { A { users: [{user: ann, password: x}], jetstream: enabled }, B { users: [{user: bob, password: x}], jetstream: enabled }
   PROBE { users: [{user: probe, password: x}], jetstream: enabled } }
@@ -207,6 +209,7 @@ no_auth_user: probe`)
 
 // Operators hear who comes and goes, who is not let in, and how many clients an account has.
 func TestClusterClientEvents(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, `accounts { $SYS { users: [{user: sys, password: sys}] }
   A { users: [{user: ann, password: x}], jetstream: enabled }, B { users: [{user: bob, password: x}], jetstream: enabled } }
 no_auth_user: bob`)
@@ -247,6 +250,7 @@ no_auth_user: bob`)
 
 // Who listens hears how long messages take to be acknowledged, as often as the consumer says, and of atomic batches that come to nothing.
 func TestMetrics(t *testing.T) {
+	t.Parallel()
 	t.Run("cleat", func(t *testing.T) { metrics(t, nil) })
 	t.Run("nats-server", func(t *testing.T) { metrics(t, []string{reference(t)}) })
 }

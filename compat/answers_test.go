@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // Every request gets a reply while buckets are created, deleted, scaled and change leaders. A request that can no
@@ -76,7 +78,7 @@ func TestEveryRequestIsAnswered(t *testing.T) {
 	count := make(map[string]int)
 	var mu sync.Mutex
 	var all sync.WaitGroup
-	end := time.Now().Add(10 * time.Second)
+	end := time.Now().Add(effort.Pick(3*time.Second, 10*time.Second))
 	enough := func() bool {
 		mu.Lock()
 		defer mu.Unlock()

@@ -155,6 +155,7 @@ func (s *siege) memory() int64 {
 // What a user may not do he does not get done, by whatever name he asks, whoever is to answer, and whatever he has the
 // server do later.
 func TestAttemptsAtWhatIsNotAllowed(t *testing.T) {
+	t.Parallel()
 	s := besiege(t)
 	before, n := s.memory(), 0
 	try := func(user, subj, reply, body string) { n++; s.try(user, subj, reply, body) }

@@ -356,6 +356,7 @@ func TestPromiseCalloutAwaited(t *testing.T) {
 
 // The service is found wherever it is connected, and encryption keeps the passwords of clients for it alone.
 func TestClusterCallout(t *testing.T) {
+	t.Parallel()
 	d := &desk{t: t, issuer: newKey(t, nkeys.PrefixByteAccount), box: newKey(t, nkeys.PrefixByteCurve)}
 	servers := process.NewCluster(t, 3, calloutConfig(d.issuer.public, "xkey: "+d.box.public))
 	decide := func(q question) []byte {
@@ -400,6 +401,7 @@ func TestClusterCallout(t *testing.T) {
 // Who was let in by a service stays when the configuration is read again, unless the service may not decide any more.
 // The reference closes all connections of that kind.
 func TestPromiseCalloutReload(t *testing.T) {
+	t.Parallel()
 	d := &desk{t: t, issuer: newKey(t, nkeys.PrefixByteAccount)}
 	config := func(issuer keyPair) string { return calloutConfig(issuer.public, "") }
 	s := process.New(t, config(d.issuer))

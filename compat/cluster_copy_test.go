@@ -23,9 +23,15 @@ func on(server int, cfg jetstream.StreamConfig) jetstream.StreamConfig {
 // awaitInfo waits until a stream is as it is to become.
 func awaitInfo(t *testing.T, js jetstream.JetStream, stream string, is func(*jetstream.StreamInfo) bool) *jetstream.StreamInfo {
 	t.Helper()
+	return awaitInfoFor(t, 2*wait, js, stream, is)
+}
+
+// awaitInfoFor is awaitInfo with another time limit.
+func awaitInfoFor(t *testing.T, limit time.Duration, js jetstream.JetStream, stream string, is func(*jetstream.StreamInfo) bool) *jetstream.StreamInfo {
+	t.Helper()
 	ctx := testContext(t)
 	var last any
-	for end := time.Now().Add(2 * wait); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(limit); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		s, err := js.Stream(ctx, stream)
 		if err != nil {
 			last = err
@@ -43,6 +49,7 @@ func awaitInfo(t *testing.T, js jetstream.JetStream, stream string, is func(*jet
 // A stream is copied to servers that have no replica of it, in full and filtered, once and in order,
 // whichever of the servers goes away meanwhile.
 func TestPromiseClusterCopiesFromAfar(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 3)
 	ctx := testContext(t)
 	create := func(cfg jetstream.StreamConfig) jetstream.Stream {
@@ -131,6 +138,7 @@ func TestPromiseClusterCopiesFromAfar(t *testing.T) {
 
 // A stream of another account of the same cluster is copied once and in order, whoever leads either of the two.
 func TestPromiseClusterCopiesOfAnotherAccount(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, `
 		accounts {
 			O: { jetstream: enabled, users: [{user: o, password: o}],

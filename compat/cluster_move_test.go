@@ -124,6 +124,7 @@ func (p *pinned) atLast(t *testing.T, stream string, replicas int, servers []str
 
 // A placement that no server satisfies is refused, and says why.
 func TestClusterPlacementRefused(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 3)
 	ctx := testContext(t)
 	for _, c := range []struct {

@@ -15,6 +15,7 @@ import (
 
 // Operators move a stream's replica, evacuate a server, cancel a move and purge an account. A move loses no data.
 func TestClusterOperatorsMoveStreams(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 4, `accounts { $SYS { users: [{user: sys, password: sys}] }
   A { users: [{user: ann, password: x}], jetstream: enabled } }
 no_auth_user: ann`)

@@ -14,6 +14,7 @@ import (
 // Every kind of request about a stream and its consumers is answered by every server, wherever the
 // replicas are and whichever server the request before it went to.
 func TestPromiseClusterRequestsOfEveryKind(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 3)
 	ctx := testContext(t)
 	for _, cfg := range []jetstream.StreamConfig{
@@ -194,6 +195,7 @@ func (r *requests) purge() {
 
 // What an account uses is told alike by every server, also by one that has no replica of anything.
 func TestPromiseClusterAccountInfoOfEveryServer(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 4)
 	ctx := testContext(t)
 	var bytes uint64

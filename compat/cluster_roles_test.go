@@ -15,6 +15,7 @@ import (
 // A user who may publish next to nothing gets all his answers, whichever server he is connected to and whichever one
 // answers; and by none of them does he reach what he may not.
 func TestClusterAnswersReachTheirUser(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, `accounts { A { jetstream: enabled, users: [
 		{ user: admin, password: pw }
 		{ user: app, password: pw, permissions: {

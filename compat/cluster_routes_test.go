@@ -69,6 +69,7 @@ func others(i int, routes []string) string {
 
 // Servers find each other by the configurations that people have: all named, or only the others, by different names.
 func TestClusterFormsFromUsersFiles(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name  string
 		n     int
@@ -88,6 +89,7 @@ func TestClusterFormsFromUsersFiles(t *testing.T) {
 
 // nats-server does not serve streams on a cluster of one, and not with a seed whose routes are empty.
 func TestPromiseClusterFormsAroundSeed(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name  string
 		n     int

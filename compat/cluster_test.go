@@ -66,6 +66,7 @@ func (p *pinned) leader(t *testing.T, ask jetstream.JetStream, stream, not strin
 
 // A bucket with three replicas and one with a single one serve clients of every server alike.
 func TestClusterBucketFromEveryServer(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 3)
 	for _, replicas := range []int{3, 1} {
 		t.Run(fmt.Sprint("R", replicas), func(t *testing.T) { p.bucketFromEveryServer(t, replicas) })
@@ -157,6 +158,7 @@ func (p *pinned) bucketFromEveryServer(t *testing.T, replicas int) {
 
 // Once a bucket is deleted no server shows it any more or takes anything for it.
 func TestPromiseClusterDeleteIsSeenAtOnce(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 3)
 	ctx := testContext(t)
 	for round := range 12 {
@@ -201,6 +203,7 @@ func TestPromiseClusterDeleteIsSeenAtOnce(t *testing.T) {
 // A durable pull consumer is made, used, described and deleted from any server, and goes on without
 // losing a message when its leader dies. So do a bucket and its watchers.
 func TestClusterLeaderKilled(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 3)
 	ctx := testContext(t)
 	kv, err := p.js[0].CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "b", Replicas: 3})
@@ -320,6 +323,7 @@ func untilDone(t *testing.T, fn func() error) {
 // Replicas are added and taken away while the bucket is in use, the lead is handed over on request,
 // and every server tells the same of it.
 func TestClusterScaleAndStepDown(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 3)
 	ctx := testContext(t)
 	cfg := jetstream.KeyValueConfig{Bucket: "b", Replicas: 1}
@@ -364,6 +368,7 @@ func TestClusterScaleAndStepDown(t *testing.T) {
 
 // Once a change of a bucket is answered every server reads what it made of it.
 func TestPromiseClusterUpdateIsSeenAtOnce(t *testing.T) {
+	t.Parallel()
 	p := newPinned(t, 3)
 	ctx := testContext(t)
 	cfg := jetstream.KeyValueConfig{Bucket: "b", History: 5, Replicas: 1, Placement: &jetstream.Placement{Tags: []string{"n0"}}}

@@ -263,6 +263,7 @@ func TestClusterWatchersSurviveServers(t *testing.T) {
 // A watcher goes on within seconds when the server that delivered to it dies, also one whose client
 // looks for its consumer once a minute only, and though nothing was written meanwhile.
 func TestPromiseWatchersGoOnSoon(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, "")
 	ctx := testContext(t)
 	writer, err := jetstream.New(roaming(t, servers, 2))
@@ -307,6 +308,7 @@ func TestPromiseWatchersGoOnSoon(t *testing.T) {
 
 // So it does when the leader knows nothing of it: it was away while the watcher was made, and has not met its server since.
 func TestPromiseClusterWatchersGoOnWithoutWitness(t *testing.T) {
+	t.Parallel()
 	servers, network := process.NewNetworkedCluster(t, 3, operators)
 	ctx := testContext(t)
 	writer, err := jetstream.New(roaming(t, servers, 1))
@@ -379,6 +381,7 @@ func putAfterRestart(t *testing.T, s *process.Server, kv jetstream.KeyValue) (re
 
 // Watchers go on when the only server there is was killed and started again.
 func TestWatchersGoOnAfterRestart(t *testing.T) {
+	t.Parallel()
 	servers, kv := bucketAlone(t)
 	ctx := testContext(t)
 	last, err := kv.Put(ctx, "k", nil)
@@ -406,6 +409,7 @@ func TestWatchersGoOnAfterRestart(t *testing.T) {
 
 // Who asked for updates only and got none gets none of before, either, when the server was started again.
 func TestPromiseUpdatesOnlyAfterRestart(t *testing.T) {
+	t.Parallel()
 	servers, kv := bucketAlone(t)
 	ctx := testContext(t)
 	for range 3 {

@@ -5,9 +5,12 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -33,7 +36,15 @@ func shared() *process.Server { return fleet[int(turn.Add(1))%len(fleet)] }
 // replicas is how many the buckets of tests have that do not care.
 func replicas() int { return min(len(fleet), 3) }
 
+// parallelism is the default of -parallel. Most tests wait for elections, timeouts and TTLs, so one test per processor
+// would leave the machine idle. Tests that keep the processors busy do not call t.Parallel, so they run alone and
+// cannot delay the timers of the others.
+func parallelism() int { return 2*runtime.GOMAXPROCS(0) + 1 }
+
 func TestMain(m *testing.M) {
+	if err := flag.Set("test.parallel", strconv.Itoa(parallelism())); err != nil { // The command line overrides it.
+		panic(err)
+	}
 	os.Exit(run(m))
 }
 
@@ -78,9 +89,10 @@ func openFleet(dir string) error {
 }
 
 // ownServers matches the tests that do not use the fleet, and so do the same whatever its size.
-const ownServers = `Cluster|Callout|Durable|^Test(Security|Documented|Trace|LeafNodes|Copies)|^Test(OnThreeServers|Example|ParseTAP|Tool|` +
-	`RequestsAsReference|Audit|Metrics|Resolver|EveryRequestIsAnswered|AttemptsAtWhatIsNotAllowed|StalledWatcherIsNoObstacle|` +
-	`WatchersGoOnAfterRestart|PromiseWatchersGoOnSoon|PromiseUpdatesOnlyAfterRestart|PromiseAccountNames)$`
+const ownServers = `Cluster|Callout|Durable|^Test(Security|Documented|Trace|Leaf|Copies|Mirror|Updated)|` +
+	`^Test(OnThreeServers|Example|ParseTAP|Tool|RequestsAsReference|Audit|Metrics|Resolver|EveryRequestIsAnswered|` +
+	`AttemptsAtWhatIsNotAllowed|StalledWatcherIsNoObstacle|WatchersGoOnAfterRestart|PromiseWatchersGoOnSoon|` +
+	`PromiseUpdatesOnlyAfterRestart|PromiseAccountNames)$`
 
 // TestOnThreeServers runs the tests that share a server against a cluster, in a process of its own.
 // Buckets have three replicas there unless a test says otherwise, and clients connect to the servers
@@ -89,7 +101,7 @@ func TestOnThreeServers(t *testing.T) {
 	if len(fleet) > 1 {
 		return // They are on a cluster.
 	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.timeout", "10m", "-test.skip", ownServers)
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.timeout", "10m", "-test.skip", ownServers, fmt.Sprint("-test.short=", testing.Short()))
 	cmd.Env = append(os.Environ(), "CLEAT_COMPAT_SERVERS=3")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
@@ -197,6 +209,19 @@ func spread(t *testing.T, nc *nats.Conn, servers []*process.Server, options ...n
 			return err == nil
 		})
 	}
+}
+
+// cleatBinary returns the path of cleat, and builds it if the server under test is another program.
+func cleatBinary(t *testing.T) string {
+	t.Helper()
+	command, err := process.Command()
+	must(t, err)
+	if filepath.Base(command[0]) == "cleat" {
+		return command[0]
+	}
+	binary, err := process.Build()
+	must(t, err)
+	return binary
 }
 
 // needs skips the test where a user's machine lacks a tool. CI has them all, or fails.

@@ -17,6 +17,7 @@ import (
 // A consumer does not redeliver a message that its filter no longer matches, even after a restart. A work queue keeps
 // that message until a late ack arrives or a filter matches it again.
 func TestUpdatedFilterAppliesToRedeliveries(t *testing.T) {
+	t.Parallel()
 	for label, n := range map[string]int{"one server": 1, "three servers": 3} {
 		t.Run(label, func(t *testing.T) {
 			var servers []*process.Server
@@ -83,6 +84,7 @@ func TestUpdatedFilterAppliesToRedeliveries(t *testing.T) {
 
 // A watcher that is recreated after a restart has the filter of its last update.
 func TestUpdatedWatcherKeepsFilterAfterRestart(t *testing.T) {
+	t.Parallel()
 	ctx, s := testContext(t), process.New(t, "")
 	nc := roaming(t, []*process.Server{s}, 0)
 	js, err := jetstream.New(nc)

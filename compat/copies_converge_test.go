@@ -12,6 +12,7 @@ import (
 
 // A key is deleted and its marker compacted while the mirror's server is down.
 func TestMirrorDropsKeyWhoseDeleteWasCompacted(t *testing.T) {
+	t.Parallel()
 	for name, command := range map[string][]string{"cleat": nil, "nats-server": {reference(t)}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

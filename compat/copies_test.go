@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -13,6 +14,7 @@ import (
 
 // Mirrors and sources of streams in another JetStream domain, at either end of a leaf connection.
 func TestCopiesOfAnotherDomain(t *testing.T) {
+	t.Parallel()
 	natsServer := []string{reference(t)}
 	for name, commands := range map[string][2][]string{
 		"cleat to cleat":       {nil, nil},
@@ -153,7 +155,11 @@ func testCopyOutages(t *testing.T, origin, edge *process.Server, kill bool) {
 	must(t, origin.Start())
 	put(10)
 	here := jetStream(t, edge)
-	info := awaitCopy(t, here, "KV_near", 351)
+	limit := 2 * wait
+	if edge.Command != nil {
+		limit += 20 * time.Second // nats-server takes up to that long to notice that its consumer is gone.
+	}
+	info := awaitInfoFor(t, limit, here, "KV_near", func(i *jetstream.StreamInfo) bool { return i.State.Msgs == 351 })
 	equal(t, "last sequence", info.State.LastSeq, 351)
 	// Once its origin is removed from the configuration, it continues as an ordinary stream.
 	cfg := info.Config

@@ -18,6 +18,7 @@ var ends = map[string]func(*process.Server) error{
 }
 
 func TestDurableBucket(t *testing.T) {
+	t.Parallel()
 	for end, restart := range ends {
 		t.Run(end, func(t *testing.T) {
 			t.Parallel()
@@ -138,6 +139,7 @@ func durableConsumers(t *testing.T, restart func(*process.Server) error) {
 
 // Deduplication remembers what it acknowledged before a crash.
 func TestDurableDuplicates(t *testing.T) {
+	t.Parallel()
 	for end, restart := range ends {
 		t.Run(end, func(t *testing.T) {
 			t.Parallel()

@@ -42,11 +42,11 @@ func connectJS(t *testing.T, s *process.Server, options ...nats.Option) jetstrea
 // openShop creates the bucket shop with the key secret, and another bucket.
 func openShop(t *testing.T, admin jetstream.JetStream) jetstream.KeyValue {
 	t.Helper()
-	_, err := admin.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "other"})
+	_, err := admin.CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "other"})
 	must(t, err)
-	kv, err := admin.CreateKeyValue(t.Context(), shopConfig)
+	kv, err := admin.CreateKeyValue(testContext(t), shopConfig)
 	must(t, err)
-	_, err = kv.PutString(t.Context(), "secret", "hidden")
+	_, err = kv.PutString(testContext(t), "secret", "hidden")
 	must(t, err)
 	return kv
 }
@@ -174,9 +174,9 @@ func TestClusterGrantsBesideSubjects(t *testing.T) {
 	eventually(t, "a service replies", func() bool { _, err := app.Request("help", nil, time.Second); return err == nil })
 
 	kv := openShop(t, admin)
-	_, err = kv.Get(t.Context(), "secret")
+	_, err = kv.Get(testContext(t), "secret")
 	must(t, err)
-	_, err = kv.History(t.Context(), "secret")
+	_, err = kv.History(testContext(t), "secret")
 	must(t, err)
 	must(t, admin.Conn().Publish("end", nil))
 	for {
@@ -243,7 +243,7 @@ func TestLeafNodesDenyExtensions(t *testing.T) {
 					m, err := owner.Conn().Request("$JS.API.CLEAT.LEASE.GRANT.shop", []byte(`{"ttl":600000000000}`), wait)
 					must(t, err)
 					must(t, json.Unmarshal(m.Data, &lease))
-					_, err = owner.PublishMsg(t.Context(), &nats.Msg{Subject: "$KV.shop.secret", Data: []byte("hidden"), Header: nats.Header{"Cleat-Lease": {lease.ID}}})
+					_, err = owner.PublishMsg(testContext(t), &nats.Msg{Subject: "$KV.shop.secret", Data: []byte("hidden"), Header: nats.Header{"Cleat-Lease": {lease.ID}}})
 					must(t, err)
 					requests = append(requests, "CLEAT.RANGE.KV_shop.$KV.shop.>", "CLEAT.LEASE.REVOKE.shop."+lease.ID)
 				}
@@ -252,7 +252,7 @@ func TestLeafNodesDenyExtensions(t *testing.T) {
 						t.Errorf("%s%s: %s", prefix, request, m.Data)
 					}
 				}
-				_, err := kv.Get(t.Context(), "secret")
+				_, err := kv.Get(testContext(t), "secret")
 				must(t, err)
 			}
 		})
@@ -284,7 +284,7 @@ func TestLeafNodesSnapshotWithGrants(t *testing.T) {
 	edge := leafServer(t, "edge", nil, fmt.Sprintf(`remotes: [{url: "nats-leaf://%s"}]`, port), grantedUsers)
 	value := make([]byte, 8<<10)
 	rand.Read(value)
-	_, err := openShop(t, connectJS(t, hub)).Put(t.Context(), "large", value)
+	_, err := openShop(t, connectJS(t, hub)).Put(testContext(t), "large", value)
 	must(t, err)
 	nc := edge.Connect(t, nats.UserInfo("whole", "pw"))
 	eventually(t, "the link is up", func() bool {

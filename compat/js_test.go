@@ -10,6 +10,7 @@ import (
 
 // TestJS runs the suites of js with the packages that "npm ci" installed there.
 func TestJS(t *testing.T) {
+	t.Parallel()
 	node, err := exec.LookPath("node")
 	if err != nil {
 		needs(t, "node", "install Node.js 20 or later")

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -71,7 +72,7 @@ func firstValues(t *testing.T, storage string) {
 	var views []map[string]uint64
 	var parts []map[string]uint64 // of the first keys only
 	ctx, nc := testContext(t), shared().Connect(t)
-	for end := time.Now().Add(3 * time.Second); time.Now().Before(end); {
+	for end := time.Now().Add(effort.Pick(time.Second, 3*time.Second)); len(views) < 3 || time.Now().Before(end); {
 		names, err := kv.Keys(ctx)
 		must(t, err)
 		seen := make(map[string]bool)
@@ -170,28 +171,37 @@ func firstOf(t *testing.T, kv jetstream.KeyValue) map[string]uint64 {
 // A watcher that does not take its first values stands in nobody's way: its bucket can be deleted and made again,
 // and its server stops in order.
 func TestStalledWatcherIsNoObstacle(t *testing.T) {
+	t.Parallel()
 	for _, storage := range []string{"file", "rocksdb"} {
 		t.Run(storage, func(t *testing.T) {
 			server := process.New(t, "")
 			ctx, nc := testContext(t), server.Connect(t)
 			js, err := jetstream.New(nc)
 			must(t, err)
-			for range 2 {
-				kv, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "b", Metadata: map[string]string{"cleat.storage": storage}})
+			fill := func() {
+				_, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "b", Metadata: map[string]string{"cleat.storage": storage}})
 				must(t, err)
-				for key := range 800 {
-					_, err := kv.Put(ctx, fmt.Sprint("k.", key), make([]byte, 10_000))
+				acks := make([]jetstream.PubAckFuture, 800)
+				for key := range acks {
+					acks[key], err = js.PublishAsync(fmt.Sprint("$KV.b.k.", key), make([]byte, 10_000))
 					must(t, err)
 				}
+				for _, ack := range acks {
+					select {
+					case <-ack.Ok():
+					case err := <-ack.Err():
+						t.Fatal(err)
+					case <-ctx.Done():
+						t.Fatal("a put is not acknowledged")
+					}
+				}
+			}
+			for range 2 {
+				fill()
 				stall(t, nc)
 				must(t, js.DeleteKeyValue(ctx, "b"))
 			}
-			kv, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "b", Metadata: map[string]string{"cleat.storage": storage}})
-			must(t, err)
-			for key := range 800 {
-				_, err := kv.Put(ctx, fmt.Sprint("k.", key), make([]byte, 10_000))
-				must(t, err)
-			}
+			fill()
 			stall(t, nc)
 			must(t, server.Restart())
 			if log := server.LogTail(100); strings.Contains(log, "[ERR]") || strings.Contains(log, "panic") {

@@ -56,6 +56,7 @@ func leafPort(t *testing.T) string {
 // A hub and an edge, each of them cleat or nats-server: messages, requests and buckets pass both ways, and the edge
 // keeps working without the hub.
 func TestLeafNodes(t *testing.T) {
+	t.Parallel()
 	natsServer := []string{reference(t)}
 	for name, commands := range map[string][2][]string{
 		"cleat to cleat":             {nil, nil},
@@ -208,6 +209,7 @@ func testLeafOutage(t *testing.T, hub, edge *process.Server) {
 // Both ends are clusters. Every subscriber on any server receives a message once, every server can reach the other
 // cluster's bucket, and every write is stored once.
 func TestLeafNodesOfClusters(t *testing.T) {
+	t.Parallel()
 	natsServer := []string{reference(t)}
 	for name, commands := range map[string][2][]string{
 		"cleat to cleat":       {nil, nil},
@@ -352,6 +354,7 @@ func bothEnds(t *testing.T, test func(t *testing.T, hub, edge []string)) {
 
 // Two edge accounts connect to two hub accounts over mutual TLS, and stay isolated from each other.
 func TestLeafNodesOfAccounts(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	ca := newAuthority(t, dir, "ca")
 	ca.issue(t, dir, "hub", "")
@@ -392,6 +395,7 @@ func TestLeafNodesOfAccounts(t *testing.T) {
 
 // A leaf node authenticates at an operator-mode hub with a credentials file, and gets the permissions in its JWT.
 func TestLeafNodesOfOperator(t *testing.T) {
+	t.Parallel()
 	o := newOperator(t)
 	a := o.account("A")
 	key := newKey(t, nkeys.PrefixByteUser)
@@ -427,11 +431,13 @@ func TestLeafNodesOfOperator(t *testing.T) {
 		must(t, there.Publish("secret.x", nil))
 		must(t, here.Publish("up.last", nil))
 		must(t, there.Publish("open.last", nil))
-		time.Sleep(300 * time.Millisecond)
 		counts := make(map[string]int)
-		for len(got) > 0 {
-			counts[strings.TrimSpace(<-got)]++
-		}
+		eventually(t, "the last messages reach both ends", func() bool { // They follow the denied ones.
+			for len(got) > 0 {
+				counts[strings.TrimSpace(<-got)]++
+			}
+			return counts["up.last"] >= 2 && counts["open.last"] >= 2
+		})
 		equal(t, "who heard of what may not go up", counts["down.x"], 1)
 		equal(t, "who heard of the secret", counts["secret.x"], 1)
 		equal(t, "who heard of what may go up", counts["up.last"], 2)
@@ -445,6 +451,7 @@ func TestLeafNodesOfOperator(t *testing.T) {
 
 // An edge user can use the hub's buckets with permissions only for the hub's JetStream API and for the replies.
 func TestLeafNodesWithPermissions(t *testing.T) {
+	t.Parallel()
 	bothEnds(t, func(t *testing.T, natsHub, natsEdge []string) {
 		at := leafPort(t)
 		leafServer(t, "hub", natsHub, fmt.Sprintf("listen: %q", at))
@@ -456,6 +463,7 @@ func TestLeafNodesWithPermissions(t *testing.T) {
 
 // The hub cannot know the permissions of a client at the edge, so the edge checks headers that act on other keys.
 func TestLeafNodesPrefixWriter(t *testing.T) {
+	t.Parallel()
 	at := leafPort(t)
 	hub := leafServer(t, "hub", nil, fmt.Sprintf("listen: %q", at))
 	edge := leafServer(t, "edge", nil, fmt.Sprintf("remotes: [{url: \"nats-leaf://%s\"}]", at), `authorization { users: [{user: u, password: p,
@@ -490,6 +498,7 @@ func TestLeafNodesPrefixWriter(t *testing.T) {
 
 // Where an account has no JetStream its clients use that of another domain without naming it.
 func TestLeafNodesDefaultDomain(t *testing.T) {
+	t.Parallel()
 	bothEnds(t, func(t *testing.T, natsHub, natsEdge []string) {
 		at := leafPort(t)
 		leafServer(t, "hub", natsHub, fmt.Sprintf("listen: %q", at))

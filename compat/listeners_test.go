@@ -34,6 +34,7 @@ func routedServers(t *testing.T, n int, block func(i int, routes []string) strin
 
 // TestSecurityRouteCredentials joins a server that has the password only in its route URL, to one that has only its hash.
 func TestSecurityRouteCredentials(t *testing.T) {
+	t.Parallel()
 	hash, err := bcrypt.GenerateFromPassword([]byte("p/w"), bcrypt.MinCost)
 	must(t, err)
 	servers := routedServers(t, 3, func(i int, routes []string) string {
@@ -49,6 +50,7 @@ func TestSecurityRouteCredentials(t *testing.T) {
 
 // TestSecurityRoutePasswordRotation follows the procedure in docs/configuration.md.
 func TestSecurityRoutePasswordRotation(t *testing.T) {
+	t.Parallel()
 	servers := routedServers(t, 2, func(_ int, routes []string) string {
 		return fmt.Sprintf("authorization { user: r, password: old }\nroutes: [\"nats://r:old@%s\"]", strings.Join(routes, `", "nats://r:old@`))
 	})
@@ -75,6 +77,7 @@ func TestSecurityRoutePasswordRotation(t *testing.T) {
 }
 
 func TestSecurityConsoleAccessAfterReload(t *testing.T) {
+	t.Parallel()
 	s := process.New(t, "# users")
 	reconfigure(t, s, "# users", "authorization { user: a, password: pw }")
 	reconfigure(t, s, "password: pw", "password: other")
@@ -82,6 +85,7 @@ func TestSecurityConsoleAccessAfterReload(t *testing.T) {
 }
 
 func TestSecurityRouteCertificates(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	ca := newAuthority(t, dir, "ca")
 	ca.issue(t, dir, "member", "") // for localhost
@@ -124,6 +128,7 @@ func TestSecurityRouteCertificates(t *testing.T) {
 
 // TestClusterRandomPorts checks that every listener takes port -1 and that the log and /varz report the actual port.
 func TestClusterRandomPorts(t *testing.T) {
+	t.Parallel()
 	s := process.NewWrittenCluster(t, 1, func(_ int, s *process.Server, _ []string) string {
 		return fmt.Sprintf(`listen: %q, http: "127.0.0.1:-1", prof_port: -1, authorization { token: t }
 			cluster { listen: "127.0.0.1:-1" }
@@ -163,19 +168,18 @@ func TestClusterRandomPorts(t *testing.T) {
 
 // TestClusterCheckWarnsOfSplitStore checks all three places, as an ordinary user and as a system user.
 func TestClusterCheckWarnsOfSplitStore(t *testing.T) {
+	t.Parallel()
 	s := process.NewWrittenCluster(t, 1, func(_ int, s *process.Server, _ []string) string {
 		return fmt.Sprintf(`listen: %q, jetstream { store_dir: data, extension_hint: will_extend }, gateway { name: g, port: -1 }
 			accounts { APP { jetstream: enabled, users: [{user: app, password: pw}] }, $SYS { users: [{user: sys, password: pw}] } }`, s.Addr)
 	})[0]
-	cleat, err := process.Build()
-	must(t, err)
 	outputs := map[string]string{"log": s.LogTail(100)}
 	for name, args := range map[string][]string{
 		"-t":           {"server", "-t", "-c", filepath.Join(s.Dir, "server.conf")},
 		"check as app": {"cluster", "check", "-s", s.URL(), "--user", "app", "--password", "pw"},
 		"check as sys": {"cluster", "check", "-s", s.URL(), "--user", "sys", "--password", "pw"},
 	} {
-		cmd := exec.CommandContext(t.Context(), cleat, args...)
+		cmd := exec.CommandContext(t.Context(), cleatBinary(t), args...)
 		cmd.Env = []string{"HOME=" + t.TempDir()}
 		out, _ := cmd.CombinedOutput()
 		outputs[name] = string(out)
@@ -190,6 +194,7 @@ func TestClusterCheckWarnsOfSplitStore(t *testing.T) {
 
 // TestLeafNodesEmptyDefaultDomain uses the hub's buckets from an account without JetStream, on an edge that has it.
 func TestLeafNodesEmptyDefaultDomain(t *testing.T) {
+	t.Parallel()
 	bothEnds(t, func(t *testing.T, natsHub, natsEdge []string) {
 		at := leafPort(t)
 		leafServer(t, "hub", natsHub, fmt.Sprintf("listen: %q", at), `default_js_domain { "$G": "" }`)

@@ -20,6 +20,7 @@ import (
 // What an account holds is kept within its limits, wherever its buckets are and whoever writes; what is purged can be
 // written again. Another account is not concerned.
 func TestClusterAccountQuota(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 4, `accounts {
   A { users: [{user: a, password: a}], jetstream { max_file: 1MB } }
   B { users: [{user: b, password: b}], jetstream: enabled }
@@ -100,6 +101,7 @@ no_auth_user: b`)
 
 // Writes that arrive at all servers at once, and consumers and streams that are created there at once, stay within the limits.
 func TestClusterLimitsHoldForConcurrentRequests(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, `accounts { A { users: [{user: a, password: a}], jetstream { max_file: 3MB, max_consumers: 4 } } }
 no_auth_user: a`)
 	ctx, js := testContext(t), jetStream(t, servers[0])
@@ -144,6 +146,7 @@ no_auth_user: a`)
 }
 
 func TestClusterMaxHAAssets(t *testing.T) {
+	t.Parallel()
 	servers := process.NewWrittenCluster(t, 3, func(i int, s *process.Server, routes []string) string {
 		return fmt.Sprintf("server_name: n%d\nlisten: %q\nhttp: %q\njetstream { store_dir: %q, max_file: 1MB, limits { max_ha_assets: 1 } }\n"+
 			"cluster { name: c, listen: %q, routes: [\"nats://%s\"] }\n", i, s.Addr, s.HTTP, filepath.Join(s.Dir, "data"), routes[i], strings.Join(routes, `", "nats://`))
@@ -166,6 +169,7 @@ func TestClusterMaxHAAssets(t *testing.T) {
 
 // Neither more replicas nor the outage of the server that holds the data let an account exceed its quota.
 func TestClusterQuotaCountsNewAndOfflineReplicas(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, `accounts { A { users: [{user: a, password: a}], jetstream { max_file: 1MB } } }
 no_auth_user: a`)
 	ctx, js := testContext(t), jetStream(t, servers[0])
@@ -193,7 +197,7 @@ no_auth_user: a`)
 	_, err = js.CreateStream(ctx, jetstream.StreamConfig{Name: "MORE", Replicas: 3, MaxMsgs: 1})
 	must(t, err)
 	full := func() bool {
-		short, cancel := context.WithTimeout(ctx, time.Second)
+		short, cancel := context.WithTimeout(ctx, wait/2)
 		defer cancel()
 		_, err := js.Publish(short, "MORE", value[:200_000], jetstream.WithExpectLastSequence(99)) // It is never stored.
 		return refused(err, 10002)

@@ -38,6 +38,7 @@ func caughtUp(t *testing.T, s *process.Server, stream string) {
 // Two of three disks are lost for good. From the third the cluster goes on, with all that was acknowledged; new
 // servers take the places of the others; and the old ones, should they come back, are told that it is over.
 func TestPromiseClusterRecover(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, "")
 	js := jetStream(t, servers[0])
 	kv, err := js.CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "SAVED", Replicas: 3})
@@ -102,6 +103,7 @@ func TestPromiseClusterRecover(t *testing.T) {
 // All three servers die at once, and the logs of two have a damaged sector each, at another place. Everything that was
 // acknowledged is there, and the bucket goes on without anybody doing anything.
 func TestPromiseClusterMendsLogs(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, "")
 	kv, err := jetStream(t, servers[0]).CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "MENDED", Replicas: 3})
 	must(t, err)

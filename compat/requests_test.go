@@ -27,6 +27,7 @@ import (
 //
 // The prefix "!CODE " marks a deliberate difference and gives this server's error code, or 0 for success.
 func TestRequestsAsReference(t *testing.T) {
+	t.Parallel()
 	command := []string{reference(t)}
 	if len(fleet) > 1 { // It has servers of its own.
 		t.Skip("compared before")
@@ -130,7 +131,11 @@ func (a *asker) ask(t *testing.T, line string, n int) string {
 		})
 		a.made = "$JS.API.CONSUMER.DELETE." + stream + "." + name
 		if base["deliver_subject"] != nil {
-			m, err := a.delivered.NextMsg(time.Second)
+			patience := time.Second
+			if !strings.Contains("\n"+answers, "\n0 ") { // Every request was refused, so there is no consumer.
+				patience = 50 * time.Millisecond
+			}
+			m, err := a.delivered.NextMsg(patience)
 			if err == nil {
 				answers += summary(m)
 			}

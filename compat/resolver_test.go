@@ -189,6 +189,7 @@ func TestResolver(t *testing.T) {
 
 // TestClusterResolver has the servers of a cluster keep the same accounts, also one that was away.
 func TestClusterResolver(t *testing.T) {
+	t.Parallel()
 	o := newOperator(t)
 	cluster := process.NewCluster(t, 3, o.config(fullResolver))
 	k := newKeeper(t, cluster[0], o)

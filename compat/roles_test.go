@@ -33,6 +33,7 @@ func roles(t *testing.T) string {
 // Whoever has exactly the permissions that the documentation names can do what it says, and meets no refusal on the
 // way, with the official client; and no more than that.
 func TestDocumentedRoles(t *testing.T) {
+	t.Parallel()
 	t.Run("cleat", func(t *testing.T) { testRoles(t, nil) })
 	t.Run("nats-server", func(t *testing.T) { testRoles(t, []string{reference(t)}) })
 }
@@ -169,6 +170,7 @@ func notAllowed(t *testing.T, who string, fn func(context.Context) error) {
 
 // The JavaScript client asks for the same things by other subjects.
 func TestDocumentedRolesJS(t *testing.T) {
+	t.Parallel()
 	node, err := exec.LookPath("node")
 	if err != nil {
 		needs(t, "node", "install Node.js 20 or later")

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -84,7 +85,7 @@ func rollingRestart(t *testing.T, leave func(*process.Server) error, tells bool)
 	_, err := js.CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "ROLL", Replicas: 3})
 	must(t, err)
 	var clients []*rollingClient
-	for i := range 9 {
+	for i := range effort.Pick(3, 9) { // Lame duck mode takes a second for each client.
 		c := &rollingClient{name: fmt.Sprint("c", i)}
 		c.js, err = reconnecting(t, servers[i%3], c).KeyValue(testContext(t), "ROLL")
 		must(t, err)

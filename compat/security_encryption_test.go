@@ -32,6 +32,7 @@ func init() {
 // The data can be read with the key that they were written with, or with the one that took its place, and not without, neither
 // by the server nor in its files. A start with the wrong key does no harm. (nats-server starts then, without its streams.)
 func TestSecurityEncryption(t *testing.T) {
+	t.Parallel()
 	t.Run("cleat", func(t *testing.T) { encryption(t, nil) })
 	t.Run("nats-server", func(t *testing.T) { encryption(t, []string{reference(t)}) })
 }
@@ -106,6 +107,7 @@ func holding(t *testing.T, dir, text string) (name string) {
 // The servers of a cluster get a key, and later another one, one after the other, some of them killed on the way. What is stored
 // stays, and so do the replicas.
 func TestPromiseClusterKeysChange(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, "")
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

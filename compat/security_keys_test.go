@@ -19,6 +19,7 @@ import (
 
 // TestDocumentedHiddenKey runs the configuration that docs/dev/permissions.md gives for hiding a key, as it is printed.
 func TestDocumentedHiddenKey(t *testing.T) {
+	t.Parallel()
 	text, err := os.ReadFile("../docs/dev/permissions.md")
 	must(t, err)
 	block := regexp.MustCompile("(?s)```conf hidden\n(.*?)```").FindSubmatch(text)
@@ -114,6 +115,7 @@ func TestDocumentedHiddenKey(t *testing.T) {
 
 // A copy that the quota has paused reports its lag, whether or not its server has a replica of the origin.
 func TestClusterPausedCopiesReportLag(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, `accounts { A { users: [{user: a, password: a}], jetstream { max_file: 1MB } } }`)
 	ctx := testContext(t)
 	js, err := jetstream.New(servers[0].Connect(t, nats.UserInfo("a", "a")))

@@ -141,6 +141,7 @@ func withResponder(t *testing.T, dir string) map[string][]nats.Option {
 
 // A server whose own certificate was revoked does not start, if it is to care.
 func TestSecurityRevokedServer(t *testing.T) {
+	t.Parallel()
 	for name, command := range map[string]func(*testing.T) []string{
 		"cleat": func(*testing.T) []string { return nil }, "nats-server": func(t *testing.T) []string { return []string{reference(t)} },
 	} {

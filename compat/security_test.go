@@ -45,6 +45,7 @@ type setup struct {
 var setups []setup
 
 func TestSecurity(t *testing.T) {
+	t.Parallel()
 	text, err := os.ReadFile("../docs/dev/permissions.md")
 	must(t, err)
 	for _, s := range setups {
@@ -122,7 +123,7 @@ func actAs(s *process.Server, named map[string][]nats.Option, who string, words 
 	defer cancel()
 	ctx, refuse := context.WithCancelCause(ctx)
 	who, domain, _ := strings.Cut(who, "@")
-	options := []nats.Option{nats.MaxReconnects(0), nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+	options := []nats.Option{nats.MaxReconnects(0), nats.Timeout(wait), nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 		if errors.Is(err, nats.ErrPermissionViolation) {
 			refuse(errRefused)
 		}

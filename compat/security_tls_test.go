@@ -24,6 +24,7 @@ import (
 // Certificates and authorities are changed as files, and SIGHUP has the server read them. Wherever it listens or dials, it shows the
 // new ones from then on and trusts nobody else. Files that are broken change nothing.
 func TestSecurityCertificatesChange(t *testing.T) {
+	t.Parallel()
 	t.Run("cleat", func(t *testing.T) { certificatesChange(t, nil) })
 	t.Run("nats-server", func(t *testing.T) { certificatesChange(t, []string{reference(t)}) })
 }
@@ -156,6 +157,7 @@ func reload(t *testing.T, s *process.Server, says string) {
 
 // The authority that an account server is trusted by can be changed, too.
 func TestSecurityResolverCertificatesChange(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	certificates(t, dir)
 	o := newOperator(t)

@@ -49,8 +49,9 @@ func TestTool(t *testing.T) {
 		if line = strings.TrimSpace(line); line == "" {
 			continue
 		}
-		got, want := run(ours, line), run(theirs, line)
-		if got != want {
+		reference := make(chan string)
+		go func() { reference <- run(theirs, line) }()
+		if got, want := run(ours, line), <-reference; got != want {
 			t.Errorf("nats %s\n got %s\nwant %s", line, got, want)
 		}
 	}

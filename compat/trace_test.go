@@ -231,6 +231,7 @@ func traces(t *testing.T, command []string) {
 // Each server reports its part of the path, and the parts fit together. A trace-only message is not delivered on any
 // server.
 func TestClusterTrace(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, traced)
 	as := func(server int, user string) *nats.Conn {
 		return servers[server].Connect(t, nats.UserInfo(user, "x"), nats.Name(fmt.Sprint(user, server)), nats.IgnoreDiscoveredServers())
