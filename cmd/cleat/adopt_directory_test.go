@@ -68,6 +68,7 @@ func TestAdoptDirectory(t *testing.T) {
 // TestAdoptDirectories migrates from the directories of a cluster whose servers were all killed. Each directory must be
 // given with its server's name.
 func TestAdoptDirectories(t *testing.T) {
+	t.Parallel()
 	k := &killing{t: t, old: openSide(t, 3, referenceCommand(t)), new: openSide(t, 1, []string{"cleat", "server"})}
 	k.from, k.to = k.connect(k.old), k.connect(k.new)
 	ctx := t.Context()

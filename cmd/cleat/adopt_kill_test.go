@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -18,12 +19,13 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	reference "github.com/cleatkv/cleat/test/process"
 )
 
 var (
 	adoptSeed    = flag.Uint64("adopt-seed", 1, "TestAdoptKilled: the first seed")
-	adoptSeeds   = flag.Uint64("adopt-seeds", 3, "TestAdoptKilled: how many seeds, each a way there and back")
+	adoptSeeds   = flag.Uint64("adopt-seeds", 0, "TestAdoptKilled: how many seeds, each a way there and back (default 3, or 1 with -short)")
 	adoptServers = flag.Int("adopt-servers", 1, "TestAdoptKilled: how many servers there are on either side")
 )
 
@@ -61,7 +63,8 @@ func TestAdoptKilled(t *testing.T) {
 		work.js.Store(&to)
 		writers.await(200)
 	}
-	for seed := *adoptSeed; seed < *adoptSeed+*adoptSeeds; seed++ {
+	seeds := cmp.Or(*adoptSeeds, effort.Pick[uint64](1, 3))
+	for seed := *adoptSeed; seed < *adoptSeed+seeds; seed++ {
 		k.random = rand.New(rand.NewPCG(seed, 0))
 		t.Logf("seed %d", seed)
 		writers.await(200)

@@ -3,11 +3,13 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -60,9 +62,13 @@ func (s *stage) check(err error) {
 	}
 }
 
+// startServer waits for the port, because a child that another test has forked holds a closed listener until its exec.
 func (s *stage) startServer() {
 	var err error
-	s.server, err = embedded.Start(embedded.WithDir(filepath.Join(s.dir, "data")), embedded.WithConfig(fmt.Sprintf("port: %d\n%s", s.port, s.config)))
+	s.until(func() bool {
+		s.server, err = embedded.Start(embedded.WithDir(filepath.Join(s.dir, "data")), embedded.WithConfig(fmt.Sprintf("port: %d\n%s", s.port, s.config)))
+		return !errors.Is(err, syscall.EADDRINUSE)
+	}, func() string { return err.Error() })
 	s.check(err)
 }
 

@@ -19,6 +19,7 @@ import (
 
 // An operator opens a new server for replicas, balances, and removes servers with the tool and by raw requests.
 func TestPlacementCommands(t *testing.T) {
+	t.Parallel()
 	tags := []string{`"az:a"`, `"az:b"`, `"az:c"`, `"az:c", "!jetstream"`}
 	servers := process.NewWrittenCluster(t, len(tags), func(i int, s *process.Server, routes []string) string {
 		return fmt.Sprintf(`server_name: n%d

@@ -187,6 +187,7 @@ func raftz(t *testing.T, nc *nats.Conn) error {
 
 // An operator's day: look, move leaders, lose a server, see the alert, declare it gone.
 func TestClusterCommands(t *testing.T) {
+	t.Parallel()
 	servers := process.NewCluster(t, 3, `accounts {
   $SYS { users: [{user: sys, password: sys}] }
   MAIN { jetstream: enabled, users: [{user: main, password: main}] }

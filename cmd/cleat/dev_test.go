@@ -25,6 +25,7 @@ import (
 // A cluster starts with one command, tells where it is, survives the loss of a server, stops on an
 // interrupt without leaving a process behind, and comes back with its data and with more servers.
 func TestDevCluster(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "dev")
 	d := startDev(t, dir, "--servers", "3") // It may have to build the binary, which must not count toward the time limit.
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -55,6 +55,7 @@ func (s *stage) shell(line string, terminal bool) (*exec.Cmd, io.Writer) {
 
 // A descendant in another process group or session is gone before a successor starts.
 func TestLockStopsEveryDescendant(t *testing.T) {
+	t.Parallel()
 	faults := map[string]func(s *stage, holder, watchdog int) error{
 		"deleted":         func(s *stage, _, _ int) error { return s.kv.Delete(s.Context(), "k") },
 		"terminated":      func(_ *stage, holder, _ int) error { return syscall.Kill(holder, syscall.SIGTERM) },

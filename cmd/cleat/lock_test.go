@@ -99,6 +99,7 @@ func TestLockWaitersTakeTurns(t *testing.T) {
 
 // Whatever happens to the holder, its command's children are gone before a successor starts.
 func TestLockStopsCommand(t *testing.T) {
+	t.Parallel()
 	for name, test := range map[string]struct {
 		fault func(*stage, *os.Process) error
 		code  int
@@ -152,6 +153,7 @@ func TestLockReportsARejectedRenewal(t *testing.T) {
 
 // Renewals keep the lock beyond its TTL, and the token remains valid for fenced writes.
 func TestLockRenews(t *testing.T) {
+	t.Parallel()
 	for name, bucket := range map[string]jetstream.KeyValueConfig{
 		"plain":   {},
 		"markers": {TTL: 4 * time.Second, LimitMarkerTTL: time.Second},
@@ -191,6 +193,7 @@ func TestLockRewritesItsGuardAfterCompaction(t *testing.T) {
 }
 
 func TestLockList(t *testing.T) {
+	t.Parallel()
 	for name, bucket := range map[string]jetstream.KeyValueConfig{"leased": {}, "unleased": {TTL: time.Hour}} {
 		t.Run(name, func(t *testing.T) {
 			s := newStage(t, bucket)

@@ -24,12 +24,14 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/port"
 )
 
 var updateScripts = flag.Bool("update", false, "write the output seen into the scripts; read the diff before keeping it")
 
 func TestMain(m *testing.M) {
+	effort.Overlap()
 	testscript.Main(m, map[string]func(){"cleat": main})
 }
 
