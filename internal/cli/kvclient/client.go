@@ -4,7 +4,6 @@ package kvclient
 
 import (
 	"context"
-	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -70,33 +69,6 @@ func (c Client) BucketNames(ctx context.Context) ([]string, error) {
 	}
 	slices.Sort(names)
 	return names, lister.Err()
-}
-
-// ReadInitial calls fn for each of a watcher's initial values, and then stops the watcher. It fails if the server is
-// silent for longer than the timeout.
-func (c Client) ReadInitial(ctx context.Context, w jetstream.KeyWatcher, fn func(jetstream.KeyValueEntry) error) error {
-	defer w.Stop()
-	silence := time.NewTimer(c.Timeout)
-	defer silence.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-silence.C:
-			return context.DeadlineExceeded
-		case e, ok := <-w.Updates():
-			switch {
-			case !ok:
-				return errors.New("the server ended the watch")
-			case e == nil:
-				return nil
-			}
-			if err := fn(e); err != nil {
-				return err
-			}
-			silence.Reset(c.Timeout)
-		}
-	}
 }
 
 // KeysWithPrefix returns up to limit keys that start with prefix, sorted. The server filters by the complete

@@ -186,10 +186,10 @@ func TestWindowIsEncryptedAndSurvivesRestart(t *testing.T) {
 			w, err := b.store.WatchAll(b.ctx, jetstream.ResumeFromRevision(1))
 			b.check(err)
 			var values []string
-			b.check(b.ReadInitial(b.ctx, w, func(e jetstream.KeyValueEntry) error {
+			for e := <-w.Updates(); e != nil; e = <-w.Updates() {
 				values = append(values, string(e.Value()))
-				return nil
-			}))
+			}
+			b.check(w.Stop())
 			if got := strings.Join(values, ", "); got != secret+", newer" {
 				t.Errorf("a resumed watch received %q", got)
 			}
