@@ -28,7 +28,6 @@ type Server struct {
 	broker   *broker.Broker
 	sessions *auth.Sessions
 	opts     atomic.Pointer[Options] // Replaced as a whole by Reload.
-	start    time.Time
 	lastID   atomic.Uint64
 
 	mu struct {
@@ -78,7 +77,7 @@ func New(o Options, b *broker.Broker) (*Server, error) {
 		}
 	}
 	def(&o.Name, o.ID)
-	s := &Server{broker: b, sessions: auth.NewSessions(o.Auth), start: time.Now(), done: make(chan struct{})}
+	s := &Server{broker: b, sessions: auth.NewSessions(o.Auth), done: make(chan struct{})}
 	s.opts.Store(&o)
 	s.mu.conns = make(map[uint64]*conn)
 	s.mu.accounts = make(map[string]*AccountTotals)

@@ -29,15 +29,13 @@ type Part struct {
 	Bad     uint32
 
 	// Of batches and footers.
-	Seq   uint64
-	Chain uint64
-	Rows  []Row // those of a footer are in short; none if they cannot be read
+	Seq  uint64
+	Rows []Row // those of a footer are in short; none if they cannot be read
 }
 
 // Row is what a batch did to one group.
 type Row struct {
 	Group         GroupID
-	Previous      uint64 // the batch with the group's row before this one, 0 if there was none
 	Reset, Remove bool
 	Hard          HardState
 	Start         Position
@@ -164,7 +162,7 @@ func (w *partWalk) endSegment(uint64, bool) {}
 func (it *item) part() Part {
 	p := Part{
 		File: segmentName(it.at.segment), Offset: it.at.offset(), Sectors: it.sectors, Zero: it.zero, Bad: it.bad,
-		Seq: it.head.seq, Chain: it.chain,
+		Seq: it.head.seq,
 	}
 	switch it.kind {
 	case itemBatch:
@@ -194,7 +192,7 @@ func (it *item) part() Part {
 
 func (r *row) public() Row {
 	return Row{
-		Group: r.group, Previous: r.prev, Reset: r.flags&rowReset != 0, Remove: r.flags&rowRemove != 0,
+		Group: r.group, Reset: r.flags&rowReset != 0, Remove: r.flags&rowRemove != 0,
 		Hard: r.hard, Start: r.start, First: r.first, Count: r.count, Term: r.term, Fold: r.fold,
 	}
 }

@@ -2,6 +2,7 @@ package consistency
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -96,11 +97,7 @@ func firstDiffering(sums map[uint64]string, chosen uint64, members int) []uint64
 // stopAll stops every replica of a group in which no majority agrees.
 func (c *Checker) stopAll(g *Member, index uint64, sums map[uint64]string, histories map[uint64]*history) {
 	var who []string
-	var members []uint64
-	for id := range sums { // order: sorted below
-		members = append(members, id)
-	}
-	slices.Sort(members)
+	members := slices.Sorted(maps.Keys(sums))
 	for _, id := range members {
 		who = append(who, fmt.Sprintf("%q has %.12s", c.servers.PeerName(g.server(id)), sums[id]))
 	}

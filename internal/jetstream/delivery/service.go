@@ -10,7 +10,9 @@ package delivery
 
 import (
 	"log/slog"
+	"maps"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -151,10 +153,7 @@ func (s *Service) forget(g Group) {
 func (s *Service) Drain() {
 	s.failover.save(time.Now(), true)
 	s.mu.RLock()
-	var sets []*Set
-	for _, set := range s.sets { // order: each is independent
-		sets = append(sets, set)
-	}
+	sets := slices.Collect(maps.Values(s.sets)) // order: each is independent
 	s.mu.RUnlock()
 	for _, set := range sets {
 		set.end(consumer.EndShutdown)

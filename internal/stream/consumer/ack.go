@@ -140,7 +140,6 @@ func (c *Consumer) Sample(a *Ack) (delivered int64, rate int) {
 
 // Sent holds the metadata in the reply subject of a delivered message.
 type Sent struct {
-	Consumer  string
 	Count     uint64 // deliveries of the message so far, with this one
 	StreamSeq uint64
 	Seq       uint64 // of the consumer's deliveries
@@ -158,7 +157,6 @@ func ParseSent(reply string) (s Sent, ok bool) {
 	if len(tokens) >= 9 { // A domain and an account come first.
 		tokens = tokens[2:]
 	}
-	s.Consumer = tokens[1]
 	var at uint64
 	for i, n := range []*uint64{&s.Count, &s.StreamSeq, &s.Seq, &at, &s.Pending} {
 		v, err := strconv.ParseUint(tokens[i+2], 10, 64)
