@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"errors"
 	"slices"
@@ -74,13 +73,20 @@ const apiPrefix = "$JS.API"
 // Filters are the subjects that the source copies, at least one.
 func (s *StreamSource) Filters() []string {
 	if len(s.SubjectTransforms) == 0 {
-		return []string{cmp.Or(s.FilterSubject, subjectAll)}
+		return []string{orAll(s.FilterSubject)}
 	}
 	filters := make([]string, len(s.SubjectTransforms))
 	for i, t := range s.SubjectTransforms {
-		filters[i] = cmp.Or(t.Source, subjectAll)
+		filters[i] = orAll(t.Source)
 	}
 	return filters
+}
+
+func orAll(s string) string {
+	if s == "" {
+		return subjectAll
+	}
+	return s
 }
 
 // Origins are the streams that the configuration copies from: its mirror or its sources.
@@ -215,7 +221,7 @@ func (s *StreamSource) checkSubjects(source, destination, overlap *Error) *Error
 				return destination.With(err)
 			}
 		}
-		if seen.Add(cmp.Or(t.Source, subjectAll)) >= 0 {
+		if seen.Add(orAll(t.Source)) >= 0 {
 			return overlap
 		}
 	}

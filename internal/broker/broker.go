@@ -13,8 +13,6 @@ package broker
 
 import (
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -76,7 +74,9 @@ func (b *Broker) Account(name string) *Account {
 	}
 	a := newAccount(b, name)
 	next := make(map[string]*Account)
-	maps.Copy(next, *b.accounts.Load())
+	for k, v := range *b.accounts.Load() {
+		next[k] = v
+	}
 	next[name] = a
 	b.accounts.Store(&next)
 	watchers := b.watchers
@@ -93,7 +93,11 @@ func (b *Broker) Lookup(name string) *Account { return (*b.accounts.Load())[name
 // Accounts lists all accounts, in no order.
 func (b *Broker) Accounts() []*Account {
 	all := *b.accounts.Load()
-	return slices.Collect(maps.Values(all))
+	list := make([]*Account, 0, len(all))
+	for _, a := range all {
+		list = append(list, a)
+	}
+	return list
 }
 
 // WatchAccounts calls fn once with every account that exists and every one made later.

@@ -2,8 +2,6 @@ package broker
 
 import (
 	"errors"
-	"maps"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -232,7 +230,11 @@ func (c *Client) forget(s *Sub) {
 func (c *Client) Subscriptions() []*Sub {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.Collect(maps.Values(c.subs))
+	list := make([]*Sub, 0, len(c.subs))
+	for _, s := range c.subs {
+		list = append(list, s)
+	}
+	return list
 }
 
 // NumSubscriptions is how many subscriptions the client has.

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -48,7 +47,7 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	s := &Session{
 		Conn:    new(Conn),
 		Context: name,
-		URL:     cmp.Or(settings.URL, nats.DefaultURL),
+		URL:     firstOf(settings.URL, nats.DefaultURL),
 		Colors:  settings.ColorScheme,
 		Timeout: o.Timeout,
 		Target:  o.target(settings, name),

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"slices"
@@ -122,7 +121,7 @@ func (o *Options) resolve() (Settings, string, error) {
 	}
 	given := o.Settings
 	if given.User != "" && given.Password == "" {
-		given.User, given.Token = "", cmp.Or(given.Token, given.User)
+		given.User, given.Token = "", firstOf(given.Token, given.User)
 	}
 	s.override(given)
 	if s.NSC != "" && (s.Creds == "" || s.URL == "") {
@@ -130,8 +129,8 @@ func (o *Options) resolve() (Settings, string, error) {
 		if err != nil {
 			return s, name, err
 		}
-		s.Creds = cmp.Or(s.Creds, p.UserCreds)
-		s.URL = cmp.Or(s.URL, strings.Join(p.Operator.Service, ","))
+		s.Creds = firstOf(s.Creds, p.UserCreds)
+		s.URL = firstOf(s.URL, strings.Join(p.Operator.Service, ","))
 	}
 	return s, name, nil
 }
@@ -150,10 +149,17 @@ func (s *Settings) override(g Settings) {
 		{&s.JSDomain, &g.JSDomain}, {&s.JSAPIPrefix, &g.JSAPIPrefix},
 		{&s.InboxPrefix, &g.InboxPrefix}, {&s.ColorScheme, &g.ColorScheme},
 	} {
-		*f.dst = cmp.Or(*f.src, *f.dst)
+		*f.dst = firstOf(*f.src, *f.dst)
 	}
 	if s.SocksProxy == "none" {
 		s.SocksProxy = "" // How the nats tool switches a context's proxy off.
 	}
 	s.TLSFirst = s.TLSFirst || g.TLSFirst
+}
+
+func firstOf(a, b string) string {
+	if a != "" {
+		return a
+	}
+	return b
 }

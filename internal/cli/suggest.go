@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"net/url"
 	"os"
 	"regexp"
@@ -143,7 +142,7 @@ var (
 // splitUserinfo removes the credentials from a list of URLs and returns the first that it found.
 func splitUserinfo(urls string) (stripped, userinfo string) {
 	stripped = replaceUserinfo(urls, func(found string) string {
-		userinfo = cmp.Or(userinfo, found)
+		userinfo = firstOf(userinfo, found)
 		return ""
 	})
 	return stripped, userinfo

@@ -138,7 +138,9 @@ func (c *Cluster) HandOver(ctx context.Context) {
 		if len(groups) == 0 {
 			return
 		}
-		if !loop.Sleep(ctx, pause) {
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
 			return
 		}
 		outcomes := make(chan outcome, len(groups))

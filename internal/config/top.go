@@ -2,7 +2,6 @@ package config
 
 import (
 	"errors"
-	"maps"
 	"math"
 	"path"
 	"strconv"
@@ -46,7 +45,9 @@ func (l *loader) root(v value) {
 func merge(all ...fields) fields {
 	out := make(fields)
 	for _, f := range all {
-		maps.Copy(out, f)
+		for k, read := range f {
+			out[k] = read
+		}
 	}
 	return out
 }

@@ -473,7 +473,10 @@ func (r *restore) offer(command []byte, judge func(*stream.Result) *api.Error) e
 		if err != nil {
 			r.fail(err)
 		}
-		loop.Wake(r.moved)
+		select {
+		case r.moved <- struct{}{}:
+		default:
+		}
 	}))
 	return nil
 }

@@ -19,7 +19,6 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/subject"
-	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
 
@@ -248,7 +247,10 @@ func (w *chunks) onConfirmed(m *broker.Msg) {
 }
 
 func (w *chunks) wake() {
-	loop.Wake(w.moved)
+	select {
+	case w.moved <- struct{}{}:
+	default:
+	}
 }
 
 func (w *chunks) Write(b []byte) (int, error) {
@@ -282,8 +284,10 @@ func (w *chunks) send(withReply bool) error {
 // had a wildcard for their inboxes before, behind which nobody knows the subject yet.
 func (w *chunks) awaitSubscriber() {
 	for end := time.Now().Add(subscribeWait); !w.account.Subscribed(w.to) && time.Now().Before(end); {
-		if !loop.Sleep(w.ctx, subscribePoll) {
+		select {
+		case <-w.ctx.Done():
 			return
+		case <-time.After(subscribePoll):
 		}
 	}
 }

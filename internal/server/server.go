@@ -7,10 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	mathrand "math/rand/v2"
 	"net"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -293,7 +291,11 @@ func (s *Server) forget(c *conn) {
 func (s *Server) connections() []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.mu.conns))
+	list := make([]*conn, 0, len(s.mu.conns))
+	for _, c := range s.mu.conns {
+		list = append(list, c)
+	}
+	return list
 }
 
 // stop closes the listener and lets no connection in any more.

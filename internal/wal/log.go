@@ -3,7 +3,6 @@ package wal
 import (
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -151,7 +150,12 @@ func Open(o Options) (*Log, error) {
 func (l *Log) Groups() []GroupID {
 	l.groups.RLock()
 	defer l.groups.RUnlock()
-	return slices.Sorted(maps.Keys(l.groups.m))
+	ids := make([]GroupID, 0, len(l.groups.m))
+	for id := range l.groups.m {
+		ids = append(ids, id)
+	}
+	slices.Sort(ids)
+	return ids
 }
 
 // State returns what the log holds of g. If ok is false it holds nothing; if then Damage is set, it

@@ -1,7 +1,6 @@
 package filelog
 
 import (
-	"cmp"
 	"math"
 
 	"github.com/cleatkv/cleat/internal/storage"
@@ -56,9 +55,16 @@ func (f *frozen) Walk(message func(*storage.Message) error, aux func(string, []b
 		return err == nil
 	})
 	if err != nil || stopped != nil {
-		return cmp.Or(err, stopped)
+		return firstOf(err, stopped)
 	}
 	return index.EachAux(f, aux)
+}
+
+func firstOf(a, b error) error {
+	if a != nil {
+		return a
+	}
+	return b
 }
 
 // Last implements storage.Frozen.

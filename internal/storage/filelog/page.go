@@ -1,7 +1,6 @@
 package filelog
 
 import (
-	"cmp"
 	"encoding/binary"
 	"math"
 	"strings"
@@ -225,7 +224,7 @@ func (v *view) mergeAux(prefix, from string, fn func(string, []byte) bool) (err 
 	if failed == nil && more {
 		pendingUpTo(auxHidden)
 	}
-	return cmp.Or(err, failed)
+	return firstOf(err, failed)
 }
 
 // check records the first read error for Err, and reports whether err is nil.
@@ -257,7 +256,7 @@ func (v *view) checkPaged(from string, limit int64) (read int64, next string, er
 		read += int64(len(key) + len(value))
 		return err == nil
 	})
-	return read, next, cmp.Or(err, failed)
+	return read, next, firstOf(err, failed)
 }
 
 func (v *view) verifyPaged() error {

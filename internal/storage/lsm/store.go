@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -533,7 +532,12 @@ func (s *Store) Names() ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return slices.Sorted(maps.Keys(byName)), nil
+	names := make([]string, 0, len(byName))
+	for name := range byName { // order: sorted below
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	return names, nil
 }
 
 // Close implements storage.Store. What was committed since the last flush is left to the Raft log.

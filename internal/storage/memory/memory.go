@@ -18,7 +18,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -77,7 +76,12 @@ func (s *Store) Drop(name string) error {
 func (s *Store) Names() ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Sorted(maps.Keys(s.mu.engines)), nil
+	names := make([]string, 0, len(s.mu.engines))
+	for name := range s.mu.engines {
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	return names, nil
 }
 
 // Close implements storage.Store.
