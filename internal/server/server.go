@@ -113,9 +113,6 @@ func (s *Server) AuthDemanded() bool { return s.options().Auth.Demanded() }
 // Sessions returns the registry that authenticates this server's connections. Leaf connections use it too.
 func (s *Server) Sessions() *auth.Sessions { return s.sessions }
 
-// Broker is where the server's clients publish and subscribe.
-func (s *Server) Broker() *broker.Broker { return s.broker }
-
 // Start opens the listener, calls Ready and accepts connections until Shutdown.
 func (s *Server) Start() error {
 	o := s.options()

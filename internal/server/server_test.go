@@ -570,3 +570,6 @@ func TestStats(t *testing.T) {
 		t.Errorf("%+v", total)
 	}
 }
+
+// Broker is where the server's clients publish and subscribe.
+func (s *Server) Broker() *broker.Broker { return s.broker }

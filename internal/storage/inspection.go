@@ -3,7 +3,6 @@ package storage
 // Inspection is what the files of an engine say that no server has open.
 type Inspection struct {
 	Name    string
-	Dropped bool
 	Applied Applied
 	State   State
 	Files   []InspectedFile

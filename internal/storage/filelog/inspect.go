@@ -70,7 +70,7 @@ func (i *inspection) run() (err error) {
 		i.noted(i.d.path(manifestName), "the file is missing")
 		return nil
 	}
-	if i.out.Dropped = m.dropped; m.dropped {
+	if m.dropped {
 		return nil
 	}
 	i.out.Applied = m.applied
