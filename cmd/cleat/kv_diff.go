@@ -16,7 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // diffRecord is one key that differs between the two sides of a diff. A side that lacks the key is null.
@@ -83,7 +83,7 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 					return err
 				}
 				after = f.Keys
-				maps.DeleteFunc(after, func(key string, _ []byte) bool { return !kv.Matches(pattern, key) })
+				maps.DeleteFunc(after, func(key string, _ []byte) bool { return !subject.Match(pattern, key) })
 			} else {
 				var others map[string]jetstream.KeyValueEntry
 				name = args[1]

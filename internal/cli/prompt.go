@@ -95,36 +95,30 @@ func (p *Prompter) Select(ctx context.Context, question string, choices []string
 
 // readLine reads a line. End of input before one is a no: the terminal went away, or Ctrl-D.
 func readLine(ctx context.Context, in *bufio.Reader) (string, error) {
-	type result struct {
-		line string
-		err  error
+	b, err := readUntilDone(ctx, func() ([]byte, error) { return in.ReadBytes('\n') })
+	line := strings.TrimSpace(string(b))
+	switch {
+	case err != nil && err == ctx.Err():
+		return "", err
+	case err == io.EOF && line == "":
+		return "", ErrCancelled
 	}
-	// A read from a terminal cannot be interrupted; the goroutine ends with the process.
-	done := make(chan result, 1)
-	go func() {
-		line, err := in.ReadString('\n')
-		done <- result{strings.TrimSpace(line), err}
-	}()
-	select {
-	case <-ctx.Done():
-		return "", ctx.Err()
-	case r := <-done:
-		if r.err == io.EOF && r.line == "" {
-			return "", ErrCancelled
-		}
-		return r.line, nil
-	}
+	return line, nil
 }
 
 // ReadAll reads r to its end, or until ctx ends.
 func ReadAll(ctx context.Context, r io.Reader) ([]byte, error) {
+	return readUntilDone(ctx, func() ([]byte, error) { return io.ReadAll(r) })
+}
+
+func readUntilDone(ctx context.Context, read func() ([]byte, error)) ([]byte, error) {
 	type result struct {
 		data []byte
 		err  error
 	}
 	done := make(chan result, 1)
-	go func() { // As in readLine.
-		data, err := io.ReadAll(r)
+	go func() { // A read from a terminal cannot be interrupted; the goroutine ends with the process.
+		data, err := read()
 		done <- result{data, err}
 	}()
 	select {

@@ -39,7 +39,7 @@ func (u *upkeep) maintainLoop() {
 	u.updateQuota(time.Now(), true)
 	for round := range loop.Every(u.c.Ctx, maintainEvery, u.room.Low()) {
 		now := time.Now()
-		all := round%maintainAll == 0 || u.tight()
+		all := round%maintainAll == 0 || u.room.Tight()
 		u.updateQuota(now, all)
 		u.c.reconciler.expireWaits(now)
 		u.checkMeta()
@@ -74,7 +74,7 @@ func (u *upkeep) due(g wal.GroupID, e storage.Engine, since *time.Time, now time
 		return false
 	}
 	enough := u.checkpointBytes()
-	if u.tight() || back >= enough || stale != 0 && replica.PinsMuch(u.c.Log, g, min(stale, e.Applied().Index)) {
+	if u.room.Tight() || back >= enough || stale != 0 && replica.PinsMuch(u.c.Log, g, min(stale, e.Applied().Index)) {
 		return true
 	}
 	if since.IsZero() {
@@ -103,7 +103,7 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	defer func() { l.dirty = l.engine.Dirty() }()
 	switch {
 	case !u.due(s.id, l.engine, &l.since, now):
-	case u.tight() || !mayWait(l.engine) || u.small.admit():
+	case u.room.Tight() || !mayWait(l.engine) || u.small.admit():
 		if !checkpoint(s, l) {
 			return true
 		}
@@ -116,7 +116,7 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 			s.shard.Call(r.Compact)
 		}
 	}
-	if u.tight() {
+	if u.room.Tight() {
 		written = 0 // A little at a time: what compaction takes comes back with the next checkpoint.
 		if e, ok := l.engine.(storage.Squeezer); ok {
 			s.report(e.Squeeze())

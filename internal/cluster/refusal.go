@@ -57,9 +57,3 @@ func (s *Stream) RefusalIfLost() *api.Error {
 func (s *Stream) Leaving() bool {
 	return s.c.Clustered() && !slices.Contains(s.Servers(), s.c.ServerID())
 }
-
-// AsAPIError gives the refusal in err, if it is one.
-func AsAPIError(err error) (*api.Error, bool) {
-	var e *api.Error
-	return e, errors.As(err, &e)
-}

@@ -47,7 +47,7 @@ func (f fullServers) ids() []uint64 { return slices.Sorted(maps.Keys(f)) }
 
 // explain adds to a placement error the reasons why the full servers were excluded.
 func (f fullServers) explain(err error) error {
-	refused, ok := AsAPIError(err)
+	refused, ok := errors.AsType[*api.Error](err)
 	if !ok || !errors.Is(refused, api.ErrNoPeers) || len(f) == 0 {
 		return err
 	}

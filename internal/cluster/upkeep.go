@@ -80,9 +80,6 @@ func (u *upkeep) updateQuota(now time.Time, thorough bool) {
 // open, because earlier measurements miss some of them.
 func (c *Cluster) CountStorage() { c.upkeep.room.CountHeld() }
 
-// tight reports whether space has to be reclaimed without delay.
-func (u *upkeep) tight() bool { return u.room.Tight() }
-
 // checkpointBytes returns how much unwritten data in memory triggers a checkpoint. The threshold is lower on a small
 // disk, where that data and its log entries would take a large share of the space.
 func (u *upkeep) checkpointBytes() int64 {

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 func askKeys[R any](s *server, kind, filter string, req any) (reply R) {
@@ -39,7 +40,7 @@ func TestKeyRequestsMatchAModel(t *testing.T) {
 		for step := range 200 {
 			key := pick("a", "a-", "b") + pick("", ".x", ".y", ".x.z")
 			filter := pick(">", "a.>", "*.x", "*", "b.x", "c.>")
-			matching := slices.DeleteFunc(slices.Sorted(maps.Keys(model)), func(k string) bool { return !kv.Matches(filter, k) })
+			matching := slices.DeleteFunc(slices.Sorted(maps.Keys(model)), func(k string) bool { return !subject.Match(filter, k) })
 			switch n := random.IntN(20); {
 			case n < 11:
 				model[key] = fmt.Sprint(step)

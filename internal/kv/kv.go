@@ -82,9 +82,6 @@ func WildcardInToken(pattern string) bool {
 	return false
 }
 
-// Matches reports whether a pattern of keys matches a key.
-func Matches(pattern, key string) bool { return subject.Match(pattern, key) }
-
 const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
 
 func onlyOf(s, set string) bool {

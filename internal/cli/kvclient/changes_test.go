@@ -9,8 +9,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Changes lists every write once and in order, across page boundaries, whether the bucket or its window holds it.
@@ -38,7 +38,7 @@ func TestChangesListEveryWrite(t *testing.T) {
 				for _, from := range []int{1, 1 + random.IntN(len(written))} {
 					var got, want []string
 					for i, key := range written {
-						if i+1 >= from && kv.Matches(filter, key) {
+						if i+1 >= from && subject.Match(filter, key) {
 							want = append(want, fmt.Sprintf("%d %s=%[1]d", i+1, key))
 						}
 					}

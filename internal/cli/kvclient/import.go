@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // writersMax is the number of concurrent writes of an import. Concurrent writes share an fsync.
@@ -89,7 +90,7 @@ func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys,
 	}
 	for key, e := range entries { // order: sorted below
 		c := Change{key, e, nil}
-		if _, keep := wanted[key]; keep || !c.Exists() || !keyfile.Storable(key) || prune == "" || !kv.Matches(prune, key) {
+		if _, keep := wanted[key]; keep || !c.Exists() || !keyfile.Storable(key) || prune == "" || !subject.Match(prune, key) {
 			continue
 		}
 		if own, ok := e.(*Entry); ok && own.Leased {

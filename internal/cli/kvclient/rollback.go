@@ -16,8 +16,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Size limits for each transaction that a rollback writes. They match the server's limits, which count subjects and
@@ -109,7 +109,7 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 			skip("leased")
 		case had && was.Expired:
 			skip("expired")
-		case had && slices.ContainsFunc(ephemeral, func(filter string) bool { return kv.Matches(filter, key) }):
+		case had && slices.ContainsFunc(ephemeral, func(filter string) bool { return subject.Match(filter, key) }):
 			skip("ephemeral") // The restored key would end with this connection.
 		default:
 			change := Change{Key: key}

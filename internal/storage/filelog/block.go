@@ -233,7 +233,7 @@ func (b *block) erase(places []place) error {
 	})
 }
 
-// cachedReader is a file with a cheaper way to read cached data; see disk.CachedReader.
+// cachedReader is a file with a cheaper way to read cached data; see ReadCached in package disk.
 type cachedReader interface {
 	ReadCached(p []byte, offset int64) bool
 }

@@ -12,7 +12,10 @@ import (
 // cachedReadMax is the largest read that bypasses the Go scheduler. A longer copy should be preemptible.
 const cachedReadMax = 16 << 10
 
-// ReadCached implements CachedReader. An ordinary system call wakes the runtime's monitor thread on a server that is
+// ReadCached reports whether it has filled p. If not, the caller must use ReadAt, which also reports any error. The
+// file must not be closed concurrently.
+//
+// An ordinary system call wakes the runtime's monitor thread on a server that is
 // mostly idle, which costs more than the read. RWF_NOWAIT makes the kernel fail the call instead of waiting for the disk,
 // so the scheduler need not know about it.
 func (f *readable) ReadCached(p []byte, offset int64) bool {

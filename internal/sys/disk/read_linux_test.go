@@ -34,7 +34,7 @@ func TestReadCachedReturnsTheFileOrNothing(t *testing.T) {
 		hits := 0
 		for range 1000 {
 			p, at := make([]byte, random.IntN(2*cachedReadMax)), random.IntN(len(content)+1000)
-			if !f.(CachedReader).ReadCached(p, int64(at)) {
+			if !f.(interface{ ReadCached([]byte, int64) bool }).ReadCached(p, int64(at)) {
 				continue
 			}
 			if hits++; len(p) > cachedReadMax || at+len(p) > len(content) || !bytes.Equal(p, content[at:at+len(p)]) {
