@@ -30,14 +30,15 @@ func TestPromiseFirstValuesAreOneView(t *testing.T) {
 }
 
 func firstValues(t *testing.T, storage string) {
-	const keys, writers, batched = 4000, 4, 1000
+	const writers, batched = 4, 1000
+	keys := effort.Pick(2000, 4000)
 	cfg := jetstream.KeyValueConfig{Metadata: map[string]string{"cleat.storage": storage}}
 	if storage == "memory" {
 		cfg = jetstream.KeyValueConfig{Storage: jetstream.MemoryStorage}
 	}
 	kv := bucket(t, cfg)
 	// acked is every revision of each key, in order.
-	var acked [keys][]uint64
+	acked := make([][]uint64, keys)
 	put := func(ctx context.Context, key int) error {
 		revision, err := kv.Put(ctx, fmt.Sprint("k.", key), nil)
 		if err == nil {

@@ -21,7 +21,8 @@ func runTAP(t *testing.T, dir string, command ...string) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "CLEAT_COMPAT_URL="+shared().Addr, fmt.Sprint("CLEAT_COMPAT_REPLICAS=", replicas()))
+	cmd.Env = append(os.Environ(), "CLEAT_COMPAT_URL="+shared().Addr, fmt.Sprint("CLEAT_COMPAT_REPLICAS=", replicas()),
+		fmt.Sprint("CLEAT_COMPAT_SHORT=", testing.Short()))
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

@@ -171,7 +171,7 @@ export function bucketSuite(prefix, open) {
 
   test("watch many keys", async () => {
     const kv = await bucket();
-    const keys = 5000;
+    const keys = process.env.CLEAT_COMPAT_SHORT === "true" ? 1000 : 5000;
     const atOnce = 250; // A put's time runs from its call, and nothing is sent or read while the calls go on.
     for (let first = 0; first < keys; first += atOnce) {
       await Promise.all(Array.from({ length: atOnce }, (_, n) => kv.put(`key.${first + n}`, `value ${first + n}`)));
