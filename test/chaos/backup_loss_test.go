@@ -4,6 +4,7 @@ package chaos
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -111,7 +113,8 @@ func TestBackupTotalLoss(t *testing.T) {
 		_, err5 := js.CreateConsumer(t.Context(), "ORDERS", jetstream.ConsumerConfig{Durable: "worker", AckWait: time.Hour})
 		return errors.Join(err1, err2, err3, err4, err5)
 	})
-	d.start(d.command("create", drillTarget, at, "--follow", "--interval=400ms"), "follower")
+	// The follower waits out the timeout of a request that it has sent to a server that is then killed.
+	d.start(d.command("create", drillTarget, at, "--follow", "--interval=400ms", "--timeout=15s"), "follower")
 	d.awaitCheckpoint()
 	ledger := d.runAccount(js, 30, random)
 	lost := d.list()[0].Cluster
@@ -123,6 +126,12 @@ func TestBackupTotalLoss(t *testing.T) {
 	for _, s := range servers {
 		d.ok(s.Launch())
 	}
+	d.until("wait for the new cluster", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		_, err := js.AccountInfo(ctx)
+		return err
+	})
 	// The most urgent bucket comes first, and the follower backs it up.
 	d.until("restore one bucket", func() error {
 		return d.command("restore", drillTarget, at, "--from", lost, "--bucket=config", "--skip-existing").Run()
@@ -141,7 +150,7 @@ func TestBackupTotalLoss(t *testing.T) {
 	d.checkAccount(js, ledger[len(ledger)-1], false)
 
 	js, at = d.connect(process.New(t, ""))
-	for _, i := range random.Perm(len(ledger))[:10] {
+	for _, i := range random.Perm(len(ledger))[:effort.Pick(4, 10)] {
 		out, err := d.command("restore", drillTarget, at, "--from", lost, "--replicas=1", "--to-time", ledger[i].at.Format(time.RFC3339Nano)).CombinedOutput()
 		if err != nil {
 			t.Fatalf("moment %d: %v\n%s", i, err, out)

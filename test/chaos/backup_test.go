@@ -32,6 +32,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
 )
@@ -492,9 +493,12 @@ func (d *backupDrill) fillBuckets(js jetstream.JetStream, from, to int) {
 	d.ok(errors.Join(errs...))
 }
 
-// checkManyObjects verifies, damages and prunes a backup that does not fit one page of an S3 listing. The server has B0.
+// checkManyObjects verifies, damages and prunes a backup that, without -short, does not fit one page of an S3
+// listing. The server has B0.
 func (d *backupDrill) checkManyObjects(js jetstream.JetStream, at string) {
-	const buckets, target = 1010, "s3://" + drillBucket + "/many"
+	const target = "s3://" + drillBucket + "/many"
+	buckets := effort.Pick(20, 1010)
+	late := buckets - 5
 	objects := func() (keys []string) {
 		for o := range d.s3.ListObjectsIter(d.Context(), drillBucket, minio.ListObjectsOptions{Prefix: "many/", Recursive: true}) {
 			d.ok(o.Err)
@@ -510,12 +514,12 @@ func (d *backupDrill) checkManyObjects(js jetstream.JetStream, at string) {
 	}
 	d.ok(d.put(keys[5], []byte("short")))
 	d.ok(d.put(keys[6], make([]byte, 1000)))
-	d.ok(d.s3.RemoveObject(d.Context(), drillBucket, keys[1005], minio.RemoveObjectOptions{}))
+	d.ok(d.s3.RemoveObject(d.Context(), drillBucket, keys[late], minio.RemoveObjectOptions{}))
 	out, err := d.command("verify", target).CombinedOutput()
 	if err == nil || !bytes.Contains(out, []byte("3 damaged files")) {
 		d.Errorf("verify: %v\n%s", err, out)
 	}
-	for i, problem := range map[int]string{5: "truncated", 6: "altered", 1005: "missing"} {
+	for i, problem := range map[int]string{5: "truncated", 6: "altered", late: "missing"} {
 		if want := strings.TrimPrefix(keys[i], "many/") + ": " + problem; !bytes.Contains(out, []byte(want)) {
 			d.Errorf("verify does not report %q:\n%s", want, out)
 		}
