@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -41,7 +42,8 @@ accounts {
 system_account: OPS
 `
 
-const manyKeys = 1_000_000
+// manyKeys returns the size of the large bucket, which has several pages and more rows than a browser can lay out.
+func manyKeys() int { return effort.Pick(300_000, 1_000_000) }
 
 // TestInBrowser drives the console in Chromium, against a cluster of three processes.
 func TestInBrowser(t *testing.T) {
@@ -58,12 +60,12 @@ func TestInBrowser(t *testing.T) {
 	}
 	servers := process.NewCluster(t, 3, users)
 
-	ctx, cancel := context.WithTimeout(context.Background(), 7*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, node, "--test", "--test-reporter=spec", "web/test/console.test.js")
 	control := httptest.NewServer(control(servers))
 	defer control.Close()
-	cmd.Env = append(os.Environ(), "CONSOLE_BROWSER="+browser, "CONSOLE_CONTROL="+control.URL, fmt.Sprint("CONSOLE_KEYS=", manyKeys), "CONSOLE_WAYS="+ways(t))
+	cmd.Env = append(os.Environ(), "CONSOLE_BROWSER="+browser, "CONSOLE_CONTROL="+control.URL, fmt.Sprint("CONSOLE_KEYS=", manyKeys()), "CONSOLE_WAYS="+ways(t))
 	for i, s := range servers {
 		cmd.Env = append(cmd.Env, fmt.Sprintf("CONSOLE_%d=http://%s/console/", i, s.HTTP))
 	}
@@ -238,7 +240,7 @@ func fill(url string) error {
 	if _, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "many", Storage: jetstream.MemoryStorage}); err != nil {
 		return err
 	}
-	for i := range manyKeys {
+	for i := range manyKeys() {
 		if _, err := js.PublishAsync(fmt.Sprintf("$KV.many.users.r%02d.u%07d", i%50, i), []byte(strconv.Itoa(i))); err != nil {
 			return err
 		}

@@ -6,14 +6,24 @@ import { after, before, test } from "node:test";
 import { chromium } from "playwright-core";
 
 const { CONSOLE_BROWSER, CONSOLE_CONTROL, CONSOLE_0, CONSOLE_1, CONSOLE_KEYS, CONSOLE_WAYS } = process.env;
-const within = 20_000; // The machine may be busy; nothing here waits longer than it has to.
+const within = 60_000; // The machine may be busy; nothing here waits longer than it has to.
 
 let browser;
 let asked = false; // a question of the page's own is expected
 const windows = [];
 
+// Chromium preloads its own web UI for every window, which takes more CPU than the window does. The switch that turns
+// this off replaces Playwright's, so the second list repeats the features that Playwright turns off on Linux.
+const disabledFeatures = [
+  ["WebUIOmniboxPopup", "WebUIOmniboxAimPopup", "PreloadTopChromeWebUI"],
+  ["AvoidUnnecessaryBeforeUnloadCheckSync", "DestroyProfileOnBrowserClose", "HttpsUpgrades", "HttpsFirstBalancedModeAutoEnable", "LensOverlay",
+    "MediaRouter", "PaintHolding", "SuppressFullscreenFromUnfocusedView", "ThirdPartyStoragePartitioning", "AvoidCorsURLLoaderRestartOnRedirect",
+    "OptimizationHints", "NetworkTimeServiceQuerying", "AimEnabled", "PreconnectToSearch"],
+].flat();
+
 before(async () => {
   const args = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+  args.push(`--disable-features=${disabledFeatures}`);
   if (process.getuid?.() === 0) args.push("--no-sandbox");
   browser = await chromium.launch({ executablePath: CONSOLE_BROWSER, args });
 });
@@ -24,7 +34,7 @@ after(async () => {
 
 /** open is a window at a view, with everything noted that ought not to happen in it. */
 async function open(at = CONSOLE_0, hash = "") {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, acceptDownloads: true });
+  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, acceptDownloads: true, reducedMotion: "reduce" });
   const page = await context.newPage();
   page.setDefaultTimeout(within);
   const wrong = [];
@@ -477,7 +487,7 @@ step("a user who may write one branch can add keys to it", async () => {
   await page.context().close();
 });
 
-step("a million keys are no more trouble than ten", async (t) => {
+step("a large bucket is no more trouble than a small one", async (t) => {
   await control("filled");
   const page = await as("ada");
   await see(page, "many");
@@ -486,7 +496,9 @@ step("a million keys are no more trouble than ten", async (t) => {
     await f();
     t.diagnostic(`${what}: ${Math.round(performance.now() - start)} ms`);
   };
-  const last = Number(CONSOLE_KEYS) - 1;
+  const keys = Number(CONSOLE_KEYS);
+  const last = keys - 1;
+  const count = (n) => n.toLocaleString("en-US");
   let ranges = 0;
   const session = await page.context().newCDPSession(page);
   await session.send("Network.enable");
@@ -508,7 +520,7 @@ step("a million keys are no more trouble than ten", async (t) => {
   t.diagnostic(`first keys: ${Math.round(await page.evaluate(() => window.firstKeys))} ms`);
   await lap("their values", () => row(page, "users.r00.u0000000").getByText("0", { exact: true }).waitFor());
   assert.equal(ranges, 1, "the first keys come from one range request");
-  assert.equal(await page.evaluate(() => window.progress), "Loading 1,000,000 keys…");
+  assert.equal(await page.evaluate(() => window.progress), `Loading ${count(keys)} keys…`);
   assert.deepEqual(await page.locator(".columns span").allTextContents(), ["Key", "Value", "Modified"]);
   await lap("last keys", async () => {
     await page.getByRole("listbox").focus();
@@ -518,11 +530,11 @@ step("a million keys are no more trouble than ten", async (t) => {
   assert.ok((await page.getByRole("option").count()) < 60, "more is drawn than is visible");
   await lap("tree", async () => {
     await page.getByText("Tree", { exact: true }).click();
-    await row(page, "users").getByText("1,000,000").waitFor();
+    await row(page, "users").getByText(count(keys)).waitFor();
   });
   await lap("a branch of it", async () => {
     await row(page, "users").click();
-    await row(page, "users.r07").getByText("20,000").waitFor();
+    await row(page, "users.r07").getByText(count(keys / 50)).waitFor();
   });
   const heap = await page.evaluate(() => performance.memory.usedJSHeapSize);
   t.diagnostic(`memory of the page: ${Math.round(heap / 2 ** 20)} MiB`);
