@@ -174,10 +174,22 @@ func (c *cluster) cli(user, input string, args ...string) string {
 	return out
 }
 
+// leaderOf waits until a bucket has a leader, which it lacks during a leadership transfer.
 func (c *cluster) leaderOf(bucket string) *server {
-	var info struct{ Cluster struct{ Leader string } }
-	c.must(json.Unmarshal([]byte(c.cli(operator, "", "kv", "info", bucket, "-o", "json")), &info))
-	return c.servers[slices.IndexFunc(c.servers, func(s *server) bool { return s.name == info.Cluster.Leader })]
+	var leader int
+	c.await("a leader of "+bucket, func() error {
+		var info struct{ Cluster struct{ Leader string } }
+		out, err := c.try(operator, "", "kv", "info", bucket, "-o", "json")
+		if err != nil {
+			return err
+		}
+		c.must(json.Unmarshal([]byte(out), &info))
+		if leader = slices.IndexFunc(c.servers, func(s *server) bool { return s.name == info.Cluster.Leader }); leader < 0 {
+			return errors.New(out)
+		}
+		return nil
+	})
+	return c.servers[leader]
 }
 
 // awaitHealthy waits for the signals that the manual tells operators to wait for.

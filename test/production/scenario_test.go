@@ -95,8 +95,8 @@ func (s *scenario) upgrade() {
 	}
 }
 
-// enableSettings turns on what version 0.4 adds: grants, and defaults for new buckets.
-func (s *scenario) enableSettings() {
+// awaitFormat waits until the cluster has activated every feature.
+func (s *scenario) awaitFormat() {
 	s.await("the new format", func() error {
 		out, err := s.try(admin, "", "cluster", "upgrade", "status", "-o", "jsonl")
 		if err == nil && !strings.Contains(out, `"inactive":[]`) {
@@ -104,6 +104,11 @@ func (s *scenario) enableSettings() {
 		}
 		return err
 	})
+}
+
+// enableSettings turns on what version 0.4 adds: grants, and defaults for new buckets.
+func (s *scenario) enableSettings() {
+	s.awaitFormat()
 	s.newSettings = true
 	for _, server := range s.servers {
 		s.configure(server)
@@ -194,6 +199,7 @@ func (s *scenario) loseCluster() {
 		s.launch(server)
 	}
 	s.await("the new cluster", func() error { _, err := s.try(admin, "", "cluster", "check", "--servers", "3"); return err })
+	s.awaitFormat()
 	s.cli(operator, "", "backup", "restore", s.target, "--from", lost, "--skip-existing")
 	if now := s.cli(operator, "", "kv", "export", "catalog"); now != catalog {
 		s.t.Errorf("after the restore:\n%swant:\n%s", now, catalog)
