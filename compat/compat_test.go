@@ -188,11 +188,20 @@ func equal[T comparable](t *testing.T, what string, got, want T) {
 // eventually waits until ok holds.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(wait); !ok(); time.Sleep(20 * time.Millisecond) {
+	const limit = 3 * wait // An attempt may itself take wait.
+	for deadline := time.Now().Add(limit); !ok(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("not within %s: %s", wait, what)
+			t.Fatalf("not within %s: %s", limit, what)
 		}
 	}
+}
+
+// attemptContext bounds one request inside eventually. While a leaf node connects or a leader changes, NATS can lose a
+// request or its reply.
+func attemptContext(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	t.Cleanup(cancel)
+	return ctx
 }
 
 // spread waits until all servers know of the subscriptions that a client has made. Its server tells the others in order, so they do

@@ -118,7 +118,7 @@ func testLeafBucket(t *testing.T, nc *nats.Conn, domain string) jetstream.JetStr
 	must(t, err)
 	var kv jetstream.KeyValue
 	eventually(t, "the domain can be reached", func() bool {
-		kv, err = js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "far", History: 3})
+		kv, err = js.CreateKeyValue(attemptContext(t), jetstream.KeyValueConfig{Bucket: "far", History: 3})
 		return err == nil
 	})
 	w, err := kv.WatchAll(ctx)
@@ -162,7 +162,10 @@ func testLeafConsumer(t *testing.T, s *process.Server, domain string) {
 		m, err := js.Conn().Request("$JS."+domain+".API.CONSUMER.MSG.NEXT.JOBS.w", []byte(`{"batch":1,"no_wait":true}`), time.Second)
 		return err == nil && m.Header.Get("Status") == "404"
 	})
-	eventually(t, "the stream takes messages", func() bool { _, err := js.Publish(ctx, "jobs.1", []byte("x")); return err == nil })
+	eventually(t, "the stream takes messages", func() bool {
+		_, err := js.Publish(attemptContext(t), "jobs.1", []byte("x"), jetstream.WithMsgID("1"))
+		return err == nil
+	})
 	m, err := c.Next(jetstream.FetchMaxWait(wait))
 	must(t, err)
 	equal(t, "subject", m.Subject(), "jobs.1")

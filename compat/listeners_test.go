@@ -204,7 +204,7 @@ func TestLeafNodesEmptyDefaultDomain(t *testing.T) {
 		must(t, err)
 		var kv jetstream.KeyValue
 		eventually(t, "the hub's JetStream answers", func() bool {
-			kv, err = js.CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "b"})
+			kv, err = js.CreateKeyValue(attemptContext(t), jetstream.KeyValueConfig{Bucket: "b"})
 			return err == nil
 		})
 		w, err := kv.WatchAll(testContext(t))

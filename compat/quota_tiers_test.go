@@ -24,7 +24,7 @@ func TestClusterTierIsUsedInFull(t *testing.T) {
 		for _, storage := range []jetstream.StorageType{jetstream.FileStorage, jetstream.MemoryStorage} {
 			cfg := jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}, Replicas: 3, Storage: storage, MaxBytes: limit}
 			if i == 0 {
-				eventually(t, "the cluster forms", func() bool { _, err := js.AccountInfo(ctx); return err == nil })
+				eventually(t, "the cluster forms", func() bool { _, err := js.AccountInfo(attemptContext(t)); return err == nil })
 			}
 			_, err := js.CreateStream(ctx, cfg)
 			must(t, err)

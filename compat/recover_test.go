@@ -95,7 +95,7 @@ func TestPromiseClusterRecover(t *testing.T) {
 	kv, err = jetStream(t, servers[0]).KeyValue(testContext(t), "SAVED")
 	must(t, err)
 	eventually(t, "the new servers serve without the one that was left", func() bool {
-		e, err := kv.Get(testContext(t), "alone")
+		e, err := kv.Get(attemptContext(t), "alone")
 		return err == nil && string(e.Value()) == "yes"
 	})
 }

@@ -147,7 +147,7 @@ func whole(t *testing.T, servers []*process.Server, stream string) {
 		js, err := jetstream.New(nc)
 		must(t, err)
 		eventually(t, "all replicas are current", func() bool {
-			st, err := js.Stream(testContext(t), stream)
+			st, err := js.Stream(attemptContext(t), stream)
 			if err != nil || st.CachedInfo().Cluster.Leader == "" || len(st.CachedInfo().Cluster.Replicas) != len(servers)-1 {
 				return false
 			}
