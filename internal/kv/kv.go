@@ -1,5 +1,5 @@
 // Package kv maps Key/Value terms to stream terms and back: bucket and stream, key and subject,
-// operation and header.
+// operation and header, a bucket's settings and a stream configuration.
 //
 // The server stores streams: a bucket is what clients make of one. This package is the one place that knows the
 // convention, for those who show streams as buckets, count what is done to keys, or have to let a delete through. It

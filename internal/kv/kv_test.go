@@ -1,6 +1,9 @@
 package kv
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 func TestNames(t *testing.T) {
 	if got := Subject("b", "a.c"); got != "$KV.b.a.c" {
@@ -45,6 +48,24 @@ func TestOperations(t *testing.T) {
 	} {
 		if got := OperationOf([]byte(header)); got != want {
 			t.Errorf("%q is %v, want %v", header, got, want)
+		}
+	}
+}
+
+func TestBucketStreamConfig(t *testing.T) {
+	for _, want := range []Bucket{
+		{Name: "a", History: 1, MaxBytes: -1, MaxValueBytes: -1, Engine: "file", Replicas: 1},
+		{Name: "b", History: 5, MaxBytes: 100, MaxValueBytes: 10, Engine: "memory", Replicas: 3, TTL: time.Hour, MarkerTTL: time.Minute},
+		{Name: "c", History: 64, MaxBytes: -1, MaxValueBytes: -1, Engine: "rocksdb", Replicas: 1, StaleReads: true, Compressed: true,
+			Metadata: map[string]string{"x": "y"}, RepublishTo: "copy.>", PlacementTags: []string{"ssd"}},
+	} {
+		c := want.StreamConfig()
+		normal, refused := c.Normalize(true)
+		if refused != nil {
+			t.Fatalf("%s: %v", want.Name, refused)
+		}
+		if normal.Engine() != want.Engine || normal.StaleReads() != want.StaleReads || normal.MaxMsgsPerSubject != int64(want.History) {
+			t.Errorf("%+v becomes %+v", want, normal)
 		}
 	}
 }

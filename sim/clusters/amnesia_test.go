@@ -94,7 +94,7 @@ func (a *actor) teach() {
 		return
 	}
 	defer b.leave()
-	to := bucket{bucketSettings: b.bucketSettings}
+	to := bucket{Bucket: b.Bucket}
 	for _, n := range []int{few, len(a.w.hosts)} {
 		to.Replicas = n
 		by := a.host()

@@ -23,7 +23,7 @@ func TestLeaderBehindMetaKeepsMembers(t *testing.T) {
 // leadBehindMeta reports whether the scenario occurred. It may not, because a leader that misses a member can transfer
 // leadership.
 func leadBehindMeta(t *testing.T, w *world) bool {
-	b := &bucket{bucketSettings: bucketSettings{Name: "b", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+	b := &bucket{Bucket: kv.Bucket{Name: "b", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	stream := kv.StreamName(b.Name)
 	ask := func(h *host, name string, body any) {
 		w.within(healTime, name, func() error {

@@ -24,7 +24,7 @@ func (a *actor) scale() {
 	if len(a.w.hosts) > 3 {
 		counts = append(counts, 5)
 	}
-	to := bucket{bucketSettings: b.bucketSettings}
+	to := bucket{Bucket: b.Bucket}
 	to.Replicas = counts[a.random.IntN(len(counts))]
 	if to.Replicas == 1 && a.w.unlucky.Load() != nil {
 		to.Replicas = 3

@@ -17,7 +17,7 @@ func TestDeposedLeaderHandsNothingOut(t *testing.T) {
 }
 
 func askDeposed(t *testing.T, w *world) {
-	b := &bucket{bucketSettings: bucketSettings{Name: "b", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+	b := &bucket{Bucket: kv.Bucket{Name: "b", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	stream := kv.StreamName(b.Name)
 	ask := func(name string, body any) {
 		w.within(healTime, name, func() error {

@@ -20,7 +20,7 @@ const (
 // fillRepeatedly lets another program fill and free the disk of a bucket's leader or follower several times, while the
 // bucket is overwritten. In one of the rounds the others write most of a disk, and their logs must stay bounded.
 func (o *operator) fillRepeatedly() {
-	b := &bucket{bucketSettings: bucketSettings{Name: "bulk", Engine: "file", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+	b := &bucket{Bucket: kv.Bucket{Name: "bulk", Engine: "file", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	if !o.create(b.StreamConfig()) {
 		return
 	}

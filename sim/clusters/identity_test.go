@@ -16,7 +16,7 @@ import (
 // ownBucket creates a bucket that only the calling procedure uses, and writes to it. It has one replica, on h,
 // unless h is nil. It returns nil if the run has failed.
 func (o *operator) ownBucket(h *host, replicas int) *bucket {
-	b := &bucket{bucketSettings: bucketSettings{
+	b := &bucket{Bucket: kv.Bucket{
 		Name: fmt.Sprintf("%s%x", singlePrefix, o.random.Uint32()), Engine: []string{"file", "rocksdb"}[o.random.IntN(2)],
 		History: 1, Replicas: replicas, MaxValueBytes: -1, MaxBytes: -1,
 	}}

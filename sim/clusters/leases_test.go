@@ -100,7 +100,7 @@ func (w *world) mayHave(fault string) bool {
 // its revisions are not in a history.
 func (a *actor) contend() *locking {
 	w := a.w
-	b := &bucket{bucketSettings: bucketSettings{Name: "locks", Engine: []string{"file", "rocksdb"}[w.seed%2], History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+	b := &bucket{Bucket: kv.Bucket{Name: "locks", Engine: []string{"file", "rocksdb"}[w.seed%2], History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	cfg := b.StreamConfig()
 	cfg.MaxMsgsPerSubject = 1 << 20 // The judge needs every revision.
 	if !w.within(longest, "create "+b.Name, func() error {

@@ -22,7 +22,7 @@ const (
 
 // bucket is a bucket as its users know it.
 type bucket struct {
-	bucketSettings
+	kv.Bucket
 	history *history
 	seldom  bool        // one write of many goes to it
 	leaving atomic.Bool // it is about to be deleted: nobody begins anything
@@ -63,7 +63,7 @@ var kinds = []struct {
 // load has clients use buckets while there are faults.
 func (w *world) load() {
 	for i, kind := range kinds {
-		b := &bucket{bucketSettings: bucketSettings{Name: kind.name, Engine: kind.engine, History: 1 + i%3, Replicas: 3, LeaseReads: w.leaseReads()}, seldom: kind.seldom}
+		b := &bucket{Bucket: kv.Bucket{Name: kind.name, Engine: kind.engine, History: 1 + i%3, Replicas: 3, LeaseReads: w.leaseReads()}, seldom: kind.seldom}
 		b.MaxValueBytes, b.MaxBytes, b.Metadata = -1, -1, w.retention()
 		b.history = &history{bucket: b.Name, keep: b.History, clocks: true}
 		if !w.within(healTime, "create "+b.Name, func() error {

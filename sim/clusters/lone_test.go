@@ -13,7 +13,7 @@ import (
 // restart.
 func (a *actor) rest() {
 	name := fmt.Sprintf("lone%x", a.random.Uint32())
-	b := &bucket{bucketSettings: bucketSettings{Name: name, Engine: []string{"file", "rocksdb"}[a.random.IntN(2)], History: 1, Replicas: 1, MaxValueBytes: -1, MaxBytes: -1}}
+	b := &bucket{Bucket: kv.Bucket{Name: name, Engine: []string{"file", "rocksdb"}[a.random.IntN(2)], History: 1, Replicas: 1, MaxValueBytes: -1, MaxBytes: -1}}
 	b.history = &history{bucket: name, keep: 1}
 	c := &client{w: a.w, home: a.host(), name: name, random: rand.New(rand.NewPCG(a.random.Uint64(), 0))}
 	ready := func(what string) bool {

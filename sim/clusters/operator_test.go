@@ -43,7 +43,7 @@ func TestOperator(t *testing.T) {
 			continue
 		}
 		script(t, uint64(i+1), []int{3, 5}[i%2], func(t *testing.T, w *world) {
-			b := &bucket{bucketSettings: bucketSettings{Name: "b", Engine: "file", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+			b := &bucket{Bucket: kv.Bucket{Name: "b", Engine: "file", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 			b.history = &history{bucket: b.Name, keep: 1}
 			o := &operator{&actor{w: w, name: name, random: w.randomOf(name)}}
 			c := &client{w: w, home: w.hosts[0], name: "c", random: o.random}
@@ -334,7 +334,7 @@ func (o *operator) loseSingles() {
 	h := o.host()
 	var singles []*bucket
 	for range 9 {
-		b := &bucket{bucketSettings: bucketSettings{
+		b := &bucket{Bucket: kv.Bucket{
 			Name: fmt.Sprintf("%s%x", singlePrefix, o.random.Uint32()), Engine: "file", History: 1, Replicas: 1, MaxValueBytes: -1, MaxBytes: -1,
 		}}
 		b.history = &history{bucket: b.Name, keep: 1}

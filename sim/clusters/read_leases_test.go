@@ -105,7 +105,7 @@ func leasedBucket(w *world) *bucket {
 		h.config.KV.LeaseReads = true
 		h.start()
 	}
-	b := &bucket{bucketSettings: bucketSettings{Name: "b", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+	b := &bucket{Bucket: kv.Bucket{Name: "b", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	if !w.within(healTime, "create and write", func() error {
 		_, err := w.hosts[0].call("STREAM.CREATE.KV_b", b.StreamConfig())
 		if err == nil {

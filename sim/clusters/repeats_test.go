@@ -50,7 +50,7 @@ func (c *client) repeat() {
 // StreamConfig has ids remembered for longer than the clocks ever jump, and values that expire, without markers: those would be
 // writes of nobody. It has transactions.
 func (b *bucket) StreamConfig() api.StreamConfig {
-	c := b.bucketSettings.StreamConfig()
+	c := b.Bucket.StreamConfig()
 	c.DuplicateWindow, c.AllowMsgTTL, c.AllowAtomicPublish = 100*time.Hour, true, true
 	return c
 }

@@ -14,7 +14,7 @@ import (
 
 // watchedBucket creates a bucket with history 1 and three replicas, or returns nil.
 func (w *world) watchedBucket(engine string) *bucket {
-	b := &bucket{bucketSettings: bucketSettings{Name: "b", Engine: engine, History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+	b := &bucket{Bucket: kv.Bucket{Name: "b", Engine: engine, History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	b.history = &history{bucket: b.Name, keep: 1, clocks: true}
 	if !w.within(healTime, "create the bucket", func() error {
 		_, err := w.hosts[0].call("STREAM.CREATE."+kv.StreamName(b.Name), b.StreamConfig())
