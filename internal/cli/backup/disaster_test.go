@@ -464,6 +464,24 @@ func TestPruneDespiteObstacles(t *testing.T) {
 	r.expect(time.Time{}, r.dump("B"))
 }
 
+// A restore must not advise deleting the very bucket that a single-stream backup was taken from.
+func TestSingleStreamBackupRecognizesItsBucket(t *testing.T) {
+	r := newRig(t)
+	must(r.bucket("B", 1).PutString(r.ctx, "k", "v"))
+	r.bucket("empty", 1)
+	for _, name := range []string{"B", "empty"} {
+		must(kvclient.Client{Session: r.session}.Backup(r.ctx, name, filepath.Join(r.dir, name)))
+	}
+	again := RestoreOptions{SkipExisting: true, Bump: DefaultBump}
+	r.ok(r.restore(again))
+	r.noted("skipping bucket B, because it exists\n")
+	r.noted("skipping bucket empty, because it exists\n")
+	r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
+	r.bucket("B", 1)
+	r.ok(r.restore(again))
+	r.noted("skipping bucket B, because it exists, but it was created anew")
+}
+
 func TestRestoreSingleStreamBackups(t *testing.T) {
 	r := newRig(t)
 	b := r.bucket("B", 2)

@@ -226,8 +226,11 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 // descends reports whether an existing stream is the one that was backed up, or was restored from it. A restored stream
 // is recognized by the jump in its revisions, or by messages that are older than the stream.
 func (j *job) descends(info *api.StreamInfo, bump uint64) bool {
-	state := &info.State
-	return info.Created.Equal(j.segment.Created) || j.config.Mirror != nil && info.Config.Mirror != nil ||
+	state, same := &info.State, info.Created.Equal(j.segment.Created)
+	if j.segment.Created.IsZero() { // A single-stream backup has no creation time, only the time of its last message.
+		same = j.asOf.IsZero() || !info.Created.After(j.asOf)
+	}
+	return same || j.config.Mirror != nil && info.Config.Mirror != nil ||
 		bump > 0 && state.LastSeq >= j.segment.last+bump || state.Msgs > 0 && state.FirstTime.Before(info.Created)
 }
 
