@@ -11,6 +11,7 @@ import (
 	"os/signal"
 	"runtime/debug"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -235,6 +236,9 @@ func (b *backupCommand) listCommand() *cobra.Command {
 				return err
 			case out.Structured():
 				return out.List(all)
+			case len(all) == 0 && store.HasSingles(ctx):
+				out.Printf("%s was written by cleat kv backup or the nats tool; cleat backup verify and restore read it\n", store.Target)
+				return nil
 			case len(all) == 0:
 				out.Printf("No backups in %s\n", store.Target)
 				return nil
@@ -358,7 +362,13 @@ account, however old, and every backup that a remaining one continues.`,
 }
 
 func (b *backupCommand) restoreCommand() *cobra.Command {
-	o := backup.RestoreOptions{Notify: note}
+	var warnings atomic.Int64
+	o := backup.RestoreOptions{Notify: func(text string) {
+		if strings.HasPrefix(text, "warning: ") {
+			warnings.Add(1)
+		}
+		note(text)
+	}}
 	var buckets []string
 	var to string
 	cmd := &cobra.Command{
@@ -402,6 +412,10 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 				}
 				r.out.Printf("Restored %s as of %s: %s, %s, next revision %d\n", kv.Label(d.Stream), backup.Timestamp(d.AsOf),
 					cli.Plural(int(d.Messages), "message"), cli.Plural(d.Consumers, "consumer"), *d.NextRevision)
+			}
+			if n := int(warnings.Load()); n > 0 && len(done) > 0 && err == nil { // The list may have pushed them off the screen.
+				err = r.out.Flush()
+				note(fmt.Sprintf("the restore gave %s above; some data may be missing", cli.Plural(n, "warning")))
 			}
 			return err
 		})

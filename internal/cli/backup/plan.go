@@ -58,7 +58,12 @@ func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*poi
 	if len(p.problems) > 0 {
 		name := slices.Min(slices.Collect(maps.Keys(p.problems)))
 		if p.problems[name] == nil {
-			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup%s contains %s", p.when(), kv.Label(name))}
+			known := map[string]uint64{}
+			for _, h := range heads {
+				maps.Copy(known, h.Streams)
+			}
+			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup%s contains %s", p.when(), kv.Label(name)),
+				Hints: otherKinds(name, known)}
 		}
 		return nil, p.problems[name]
 	}
@@ -67,6 +72,24 @@ func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*poi
 			Hints: []string{"choose an earlier moment with --to-time"}}
 	}
 	return slices.SortedFunc(maps.Values(p.points), func(a, b *point) int { return strings.Compare(a.name, b.name) }), nil
+}
+
+// otherKinds returns hints for the known buckets, object stores and streams that have the name of a missing one.
+func otherKinds(missing string, known map[string]uint64) (hints []string) {
+	name := missing
+	if bucket, ok := kv.BucketName(missing); ok {
+		name = bucket
+	}
+	for _, kind := range []struct{ stream, hint string }{
+		{kv.StreamName(name), "for the bucket of that name: --bucket " + name},
+		{objectStream + name, "for the object store of that name: --stream " + objectStream + name},
+		{name, "for the stream of that name: --stream " + name},
+	} {
+		if _, ok := known[kind.stream]; ok && kind.stream != missing {
+			hints = append(hints, kind.hint)
+		}
+	}
+	return hints
 }
 
 func (p *planner) when() string {

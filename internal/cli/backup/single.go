@@ -45,12 +45,18 @@ func (s *Store) findSingles(ctx context.Context, dir string, depth int) (archive
 	return archives, nil
 }
 
+// HasSingles reports whether the target holds single-stream backups, which List does not show.
+func (s *Store) HasSingles(ctx context.Context) bool {
+	archives, _ := s.findSingles(ctx, "", 1)
+	return len(archives) > 0
+}
+
 // planSingles returns a restore point for each selected stream among single-stream backups.
 func (s *Store) planSingles(ctx context.Context, archives []string, o *RestoreOptions) (points []*point, err error) {
 	if !o.To.IsZero() || o.Backup != "" || o.From != "" {
 		return nil, cli.Usagef("%s was written by cleat kv backup or the nats tool, so --to-time, --backup and --from do not apply", s.Target)
 	}
-	seen := map[string]string{}
+	seen, known := map[string]string{}, map[string]uint64{}
 	for _, archive := range archives {
 		var meta struct {
 			Config api.StreamConfig `json:"config"`
@@ -65,6 +71,7 @@ func (s *Store) planSingles(ctx context.Context, archives []string, o *RestoreOp
 			return nil, damaged(name, "invalid: it has no stream configuration")
 		}
 		stream := meta.Config.Name
+		known[stream] = meta.State.LastSeq
 		switch {
 		case len(o.Streams) > 0 && !slices.Contains(o.Streams, stream):
 			continue
@@ -84,7 +91,8 @@ func (s *Store) planSingles(ctx context.Context, archives []string, o *RestoreOp
 	}
 	for _, name := range o.Streams {
 		if seen[name] == "" {
-			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup contains %s", kv.Label(name))}
+			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup contains %s", kv.Label(name)),
+				Hints: otherKinds(name, known)}
 		}
 	}
 	return points, nil
