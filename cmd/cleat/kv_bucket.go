@@ -157,6 +157,9 @@ func (k *kvCommand) addCommand() *cobra.Command {
 			cfg := b.config(args[0])
 			kv, err := r.createBucket(ctx, cfg)
 			if errors.Is(err, jetstream.ErrBucketExists) {
+				if !b.set.Changed("replicas") {
+					cfg.Replicas = 0
+				}
 				return r.explainExists(ctx, cfg)
 			}
 			if err != nil {
@@ -255,6 +258,9 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 		if d.is != d.want {
 			out = append(out, fmt.Sprintf("%s is %s, but %s was requested", d.what, d.is, d.want))
 		}
+	}
+	if want.Replicas == 0 && len(out) > 1 { // The server may raise the default count to its min_replicas.
+		out = slices.DeleteFunc(out, func(line string) bool { return strings.HasPrefix(line, "replicas ") })
 	}
 	return out
 }
