@@ -53,6 +53,9 @@ transactions only. During an outage the file keeps its last content.`,
 			if err != nil {
 				return err
 			}
+			if len(entries) == 0 && len(args) > 1 {
+				note(fmt.Sprintf("warning: the export is empty, because no key of %s matches %s", args[0], args[1]))
+			}
 			if keys := kvclient.Temporary(entries); len(keys) > 0 {
 				note("warning: an import makes these keys permanent, because an export has no leases or TTLs: " + strings.Join(firstLines(keys), ", "))
 			}
