@@ -34,6 +34,7 @@ type Options struct {
 	NKeys    []NKey
 
 	NoAuthUser string            // The user of connections without credentials.
+	Anonymous  bool              // Connections without credentials are admitted without a user. It overrides NoAuthUser.
 	Defaults   *Rules            // Permissions of users in no account that have none of their own.
 	Accounts   map[string]Limits // Limits of accounts; accounts without any may be missing.
 	TLSMap     bool              // The user is found in the client's certificate.
@@ -257,7 +258,12 @@ func (a *Authenticator) Required() bool {
 }
 
 // Demanded reports whether a client without credentials will be refused, which INFO announces.
-func (a *Authenticator) Demanded() bool { return a.Required() && a.opts.NoAuthUser == "" }
+func (a *Authenticator) Demanded() bool {
+	return a.Required() && a.opts.NoAuthUser == "" && !a.opts.Anonymous
+}
+
+// admitsAnonymous reports whether a connection needs no credentials although there are users.
+func (a *Authenticator) admitsAnonymous() bool { return a.opts.Anonymous && !a.opts.TLSMap }
 
 // NeedsNonce reports whether clients may have to sign a nonce. A callout service may know keys that the server does not.
 func (a *Authenticator) NeedsNonce() bool {
@@ -306,6 +312,9 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 	if mapped {
 		return id, false
 	}
+	if r.bare() && o.Anonymous {
+		return a.unauthenticated(proof{}), a.admitsAnonymous()
+	}
 	if r.bare() && o.NoAuthUser != "" {
 		e := a.users[o.NoAuthUser]
 		if e == nil {
@@ -348,7 +357,7 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 	return a.single(r.User, proof{kind: bySingle, name: r.User, secret: o.Password}), true
 }
 
-// unauthenticated is the identity of a connection to a server that requires no authentication.
+// unauthenticated is the identity of a connection that needs no credentials and has no user.
 func (a *Authenticator) unauthenticated(p proof) Identity {
 	return a.identity(&entry{account: cmp.Or(a.openAccount, GlobalAccount), perms: a.rest}, p)
 }
@@ -392,7 +401,7 @@ func (a *Authenticator) renew(p proof) (id Identity, ok bool) {
 	var e *entry
 	switch p.kind {
 	case byNothing:
-		return a.unauthenticated(p), !a.Required()
+		return a.unauthenticated(p), !a.Required() || a.admitsAnonymous()
 	case byToken:
 		return a.single("[REDACTED]", p), p.secret == o.Token && o.Operator == nil
 	case bySingle:

@@ -54,6 +54,7 @@ func (a *Authenticator) newListeners() error {
 			o = Options{Users: l.Users, NKeys: l.NKeys, Accounts: o.Accounts, Now: o.Now}
 		case l.Token != "" || l.Username != "" || l.NoAuthUser != "":
 			o.Token, o.Username, o.Password, o.NoAuthUser = l.Token, l.Username, l.Password, l.NoAuthUser
+			o.Anonymous = false
 		}
 		mappedElsewhere := o.TLSMap && !l.TLSMap
 		o.TLSMap, o.Listeners = l.TLSMap, nil

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"crypto/rand"
 	"log/slog"
 	"math"
 
@@ -59,6 +58,7 @@ func authenticator(c *config.Config, op *auth.Operator, ask auth.Asker) (*auth.A
 	o := auth.Options{
 		Token: c.Auth.Token, Username: c.Auth.User, Password: c.Auth.Password,
 		NoAuthUser: c.NoAuthUser,
+		Anonymous:  !c.AuthRequired(), // Users of the system account alone leave the global account open.
 		TLSMap:     mapsCertificates(c.TLS),
 		Accounts:   make(map[string]auth.Limits),
 		Operator:   op,
@@ -72,12 +72,6 @@ func authenticator(c *config.Config, op *auth.Operator, ask auth.Asker) (*auth.A
 			continue
 		}
 		o.Users = append(o.Users, auth.User{Name: u.Name, Password: u.Password, Account: u.Account, Permissions: userRules(u), ConnectionTypes: u.AllowedConnectionTypes})
-	}
-	if len(o.Users)+len(o.NKeys) > 0 && !c.AuthRequired() {
-		// Only the system account is closed. A client without credentials is a user in the global
-		// account whom nobody can name.
-		o.NoAuthUser = "anonymous-" + rand.Text()
-		o.Users = append(o.Users, auth.User{Name: o.NoAuthUser, Password: rand.Text()})
 	}
 	for _, a := range c.Accounts {
 		o.Accounts[a.Name] = limitsOf(a)
