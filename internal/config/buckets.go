@@ -49,6 +49,15 @@ func (l *loader) bucketRule(v value) BucketRule {
 			rule.Settings[key] = s
 		}
 	}
+	duration := func(key string) func(value) {
+		return func(v value) {
+			s, ok := v.raw.(string)
+			if !ok {
+				l.notDuration(v)
+			}
+			rule.Settings[key] = s
+		}
+	}
 	flag := func(key string) func(value) {
 		return func(v value) {
 			var on bool
@@ -60,10 +69,10 @@ func (l *loader) bucketRule(v value) BucketRule {
 	before := len(l.errs)
 	l.block(v, fields{
 		"match":       l.str(&rule.Match),
-		"retain":      text(api.MetadataRetain),
+		"retain":      duration(api.MetadataRetain),
 		"audit":       flag(api.MetadataAudit),
 		"keep_ttl":    flag(api.MetadataKeepTTL),
-		"session_ttl": text(api.MetadataSessionTTL),
+		"session_ttl": duration(api.MetadataSessionTTL),
 		"resume":      text(api.MetadataResume),
 		"reads":       text(api.MetadataReads),
 		"storage":     text(api.MetadataStorage),

@@ -12,6 +12,9 @@ func TestInvalidBucketRules(t *testing.T) {
 		`{ retain: 24h }`:                   "needs match",
 		`{ match: "a.>" }`:                  "needs match",
 		`{ match: "*", retain: soon }`:      "retain must be a duration",
+		`{ match: "*", retain: 30m }`:       `write "30m" in quotes`,
+		`{ match: "*", session_ttl: 1m }`:   `write "1m" in quotes`,
+		`{ match: "*", retain: 3600 }`:      "should be a duration",
 		`{ match: "*", retain_bytes: 1MB }`: "retain_bytes requires retain",
 		`{ match: "*", audti: true }`:       `unknown field "audti"`,
 	} {

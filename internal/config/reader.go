@@ -370,11 +370,21 @@ func (r *reader) textDuration(dst *time.Duration) func(value) {
 		s, ok := v.raw.(string)
 		d, err := time.ParseDuration(s)
 		if !ok || err != nil {
-			r.fail(v, "field %q should be a duration like \"2m\", got %s", v.key, v)
+			r.notDuration(v)
 			return
 		}
 		*dst = d
 	}
+}
+
+// notDuration rejects a value that is not a duration. The parser reads an unquoted 30m as the number 30,000,000, which
+// the user would not recognize.
+func (r *reader) notDuration(v value) {
+	if n, ok := v.raw.(int64); ok && n > 0 && n%1e6 == 0 {
+		r.fail(v, `field %q should be a duration; write "%dm" in quotes, because m otherwise means million`, v.key, n/1e6)
+		return
+	}
+	r.fail(v, "field %q should be a duration like \"2m\", got %s", v.key, v)
 }
 
 // oneOf reads one of a few words.
