@@ -92,6 +92,15 @@ func (c *StreamConfig) DefaultSettings(settings map[string]string) {
 	c.inheritSettings(settings, IsSetting)
 }
 
+// DefaultRequired adds those of the given settings that a dependent setting of the configuration requires.
+func (c *StreamConfig) DefaultRequired(settings map[string]string) {
+	for dependent, base := range refines { // order: each is independent
+		if c.Metadata[dependent] != "" {
+			c.inheritSettings(settings, func(key string) bool { return key == base })
+		}
+	}
+}
+
 func (c *StreamConfig) inheritSettings(from map[string]string, selected func(key string) bool) {
 	all := make(map[string]string)
 	for key, value := range from { // order: a copy

@@ -22,13 +22,16 @@ func (c streamCall) resolveConfig(req *api.StreamConfigRequest, old *api.StreamC
 		_ = json.Unmarshal(c.body, &named) // The body has been validated.
 		req.Inherit(old, named)
 	}
+	var defaults map[string]string
+	if bucket, ok := kv.BucketName(c.name()); ok && old == nil && !update && c.svc.opts.Defaults.Bucket != nil {
+		defaults = c.svc.opts.Defaults.Bucket(bucket)
+	}
+	req.DefaultRequired(defaults) // The request is invalid without them, so they cannot wait for applyBucketDefaults.
 	cfg, err := c.checkConfig(req)
 	if err != nil {
 		return cfg, err
 	}
-	if old == nil && !update {
-		c.applyBucketDefaults(&cfg)
-	}
+	c.applyBucketDefaults(&cfg, defaults)
 	c.complete(&cfg, old)
 	cfg.DropEmptySettings(old)
 	return cfg, nil
@@ -55,6 +58,12 @@ func (c streamCall) logRemovedSettings(old, updated *api.StreamConfig) {
 		if was := old.Metadata[key]; api.IsSetting(key) && updated.Metadata[key] == "" && was != "" && was != "false" {
 			removed = append(removed, key+"="+was)
 		}
+	}
+	if kv.IsBucket(old.Name) && old.SubjectDeleteMarkerTTL != 0 && updated.SubjectDeleteMarkerTTL == 0 {
+		removed = append(removed, "subject_delete_marker_ttl="+old.SubjectDeleteMarkerTTL.String())
+	}
+	if kv.IsBucket(old.Name) && old.AllowAtomicPublish && !updated.AllowAtomicPublish {
+		removed = append(removed, "allow_atomic=true")
 	}
 	if len(removed) > 0 {
 		c.svc.log.Warn("Stream update removed settings",
@@ -152,12 +161,7 @@ func (c streamCall) complete(cfg, old *api.StreamConfig) {
 
 // applyBucketDefaults adds the operator's defaults to the normalized configuration of a new bucket. It skips a setting
 // that the bucket cannot have, such as auditing on a mirror, because the request itself is valid.
-func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig) {
-	bucket, ok := kv.BucketName(cfg.Name)
-	if !ok || c.svc.opts.Defaults.Bucket == nil {
-		return
-	}
-	settings := c.svc.opts.Defaults.Bucket(bucket)
+func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig, settings map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(settings)) { // Sorted, so that cleat.retain precedes cleat.retain_bytes.
 		if _, named := cfg.Metadata[key]; named {
 			continue

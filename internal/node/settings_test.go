@@ -66,12 +66,15 @@ func TestProgramsInheritTheOperatorsSettings(t *testing.T) {
 
 		// A sender that has read the configuration removes by omission, except auditing.
 		maps.DeleteFunc(cfg.Metadata, func(key, _ string) bool { return api.IsSetting(key) })
-		cfg.AllowAtomicPublish = false
+		cfg.SubjectDeleteMarkerTTL, cfg.AllowAtomicPublish = 0, false
 		must(js.UpdateStream(ctx, cfg))
 		if cfg = wantSettings(t, js, "b", map[string]string{"own": "x", api.MetadataAudit: "true"}); cfg.AllowAtomicPublish {
 			t.Error("transactions are still enabled")
 		}
 		if want := `stream=KV_b settings="cleat.retain=1h cleat.retain_bytes=100000"`; strings.Count(c.logged(), want) != 1 {
+			t.Errorf("the log does not have exactly one %s", want)
+		}
+		if want := ` subject_delete_marker_ttl=1s allow_atomic=true"`; strings.Count(c.logged(), want) != 1 {
 			t.Errorf("the log does not have exactly one %s", want)
 		}
 
@@ -136,6 +139,7 @@ func TestBucketDefaults(t *testing.T) {
 			{jetstream.KeyValueConfig{Bucket: "tmp_1"}, nil},
 			{jetstream.KeyValueConfig{Bucket: "b"}, kept(api.MetadataRetain, "24h", api.MetadataRetainBytes, "1048576")},
 			{jetstream.KeyValueConfig{Bucket: "own", Metadata: map[string]string{api.MetadataRetain: "1h"}}, kept(api.MetadataRetain, "1h", api.MetadataRetainBytes, "1048576")},
+			{jetstream.KeyValueConfig{Bucket: "small", Metadata: map[string]string{api.MetadataRetainBytes: "4096"}}, kept(api.MetadataRetain, "24h", api.MetadataRetainBytes, "4096")},
 			{jetstream.KeyValueConfig{Bucket: "off", Metadata: map[string]string{api.MetadataRetain: ""}}, kept()},
 			{jetstream.KeyValueConfig{Bucket: "copy", Mirror: &jetstream.StreamSource{Name: "b"}}, map[string]string{api.MetadataRetain: "24h", api.MetadataRetainBytes: "1048576"}},
 		} {
