@@ -104,7 +104,7 @@ func (rd *restoredDisk) Progress() host.Progress {
 }
 
 // CheckRemembered checks the log progress that a peer last saw from this server, and stops the server if that reveals a
-// rolled-back disk. It is called during the handshake, before any Raft message from that peer is read.
+// restored disk. It is called during the handshake, before any Raft message from that peer is read.
 func (rd *restoredDisk) CheckRemembered(server uint64, p host.Progress) {
 	rd.mu.Lock()
 	defer rd.mu.Unlock()
@@ -169,7 +169,7 @@ func (rd *restoredDisk) superseded() error {
 // record logs a restored disk and saves it in the timeline file. The caller holds the lock.
 func (rd *restoredDisk) record(cause error, p host.Progress) error {
 	c := rd.c
-	c.opts.Logger.Error("Data directory was rolled back", "dir", c.opts.Dir, "evidence", cause.Error())
+	c.opts.Logger.Error("Data directory was restored from a snapshot", "dir", c.opts.Dir, "evidence", cause.Error())
 	r := &host.Restore{Cause: cause.Error(), Detected: c.Clock.Latest(), Member: c.Identity().Member}
 	if c.opts.TrustLocalData {
 		r = nil
@@ -191,9 +191,9 @@ func (rd *restoredDisk) stop(cause error, p host.Progress) {
 		}
 	}
 	if err := rd.record(cause, p); err != nil {
-		c.Fail(fmt.Errorf("the data directory was rolled back (%v), and recording that failed: %w", cause, err))
+		c.Fail(fmt.Errorf("the data directory was restored from a snapshot (%v), and recording that failed: %w", cause, err))
 	} else if rd.stopping {
-		c.Fail(fmt.Errorf("the data directory was rolled back: %v; %w", cause, host.ErrRestart))
+		c.Fail(fmt.Errorf("the data directory was restored from a snapshot: %v; %w", cause, host.ErrRestart))
 	}
 }
 
@@ -265,7 +265,7 @@ func (rd *restoredDisk) lost(s *Stream, l *local) error {
 	}
 	switch sole := len(a.Members()) == 1; {
 	case l.kind == storeMemory && !sole: // Its log is its only data, so the others must count it as lost.
-		return fmt.Errorf("%w: its log was rolled back", replica.ErrLost)
+		return fmt.Errorf("%w: its log was restored from a disk snapshot", replica.ErrLost)
 	// The stream has a single replica, and the disk was restored from a snapshot that is older than the stream. Without
 	// an error, the replica would open as an empty stream.
 	case l.kind != storeMemory && sole && !logged && a.Created <= r.Detected:
@@ -309,14 +309,14 @@ func (rd *restoredDisk) updateRecovery() {
 	t := rd.timeline
 	t.Restore = now
 	if err := rd.replace(t); err != nil {
-		c.opts.Logger.Debug("Cannot save the progress of the recovery from a disk rollback; retrying", "error", err)
+		c.opts.Logger.Debug("Cannot save the progress of the recovery from a restored disk; retrying", "error", err)
 		return
 	}
 	for _, s := range sole {
-		c.opts.Logger.Warn("The stream's only replica was rolled back; writes made after the disk snapshot are lost", "account", s.Account(), "stream", s.Name())
+		c.opts.Logger.Warn("The stream's only replica is on a restored disk; writes made after the disk snapshot are lost", "account", s.Account(), "stream", s.Name())
 	}
 	if now == nil {
-		c.opts.Logger.Info("Recovered from the rollback of the data directory", "duration", time.Duration(c.Clock.Latest()-was.Detected).Round(time.Millisecond))
+		c.opts.Logger.Info("Recovered from a restored disk", "duration", time.Duration(c.Clock.Latest()-was.Detected).Round(time.Millisecond))
 	}
 }
 
@@ -327,7 +327,7 @@ func (rd *restoredDisk) awaited(g *group, r *replica.Replica) error {
 	switch {
 	case st.Stopped != nil || st.Leader != 0:
 	case r.DiskRestored():
-		return errors.New(`the data directory was rolled back, and the replica waits for the other members: see "Restore a disk snapshot or VM snapshot" in docs/recovery.md`)
+		return errors.New(`the data directory was restored from a snapshot, and the replica waits for the other members: see "Restore a disk snapshot or VM snapshot" in docs/recovery.md`)
 	case g.stream != nil && len(st.Conf.GetVoters()) == 1 && rd.c.Clustered() && !rd.c.opts.TrustLocalData && !rd.c.reconciler.caughtUp.Load():
 		return errors.New("no leader: the stream's only voting replica waits for the meta group to confirm that it is still a member; if the other servers cannot be started, restart this one with --trust-local-data")
 	}

@@ -28,7 +28,7 @@ var (
 	ErrLost = errors.New("replica: local data is lost")
 
 	// ErrDiskRestored is an ErrLost that proves that the whole disk was restored from an older copy.
-	ErrDiskRestored = fmt.Errorf("%w: its disk was rolled back", ErrLost)
+	ErrDiskRestored = fmt.Errorf("%w: its disk was restored from a snapshot", ErrLost)
 
 	// ErrLeftBehind is an ErrLost of a member that cannot follow a leader which has a quorum without it.
 	ErrLeftBehind = fmt.Errorf("%w, and the group has continued without it", ErrLost)

@@ -233,7 +233,7 @@ func (r *Replica) Remains() (Remains, error) {
 	}
 	remains, err := RemainsOf(r.cfg.Log, r.cfg.Group, r.cfg.ID, r.cfg.Machine.Applied())
 	if r.DiskRestored() {
-		remains.DiskRestored, remains.Waits = true, "its disk was rolled back, so it votes only once all other voters are running"
+		remains.DiskRestored, remains.Waits = true, "its disk was restored from a snapshot, so it votes only once all other voters are running"
 		remains.Emptied = r.Emptied()
 	}
 	return remains, err

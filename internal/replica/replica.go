@@ -146,7 +146,7 @@ type Replica struct {
 	candidate  // its part in elections
 	retention  // of its log
 	inflight   inflight
-	guard      // against rolled-back disks
+	guard      // against restored disks
 	readLeaseHolder
 	grantor readLeaseGrantor
 

@@ -33,7 +33,7 @@ const leftBehindTicks = 2*electionTicks + 2*heartbeatTicks
 // as an ordinary one.
 const conflictContext = 'x'
 
-// guard detects rolled-back disks and keeps a rolled-back member from voting. Only the goroutine that owns the replica
+// guard detects restored disks and keeps a restored member from voting. Only the goroutine that owns the replica
 // uses it, except for the atomic fields.
 type guard struct {
 	r            *Replica
@@ -116,7 +116,7 @@ func (g *guard) screenAck(m *pb.Message) bool {
 // reported the entry. It does nothing if Config.MajorityWins is set.
 func (g *guard) lacksCommitted(witness, index uint64) {
 	if !g.r.cfg.MajorityWins {
-		g.r.Fail(fmt.Errorf("%w: replica %d has committed log entry %d, which this leader lacks; a disk of the group was rolled back",
+		g.r.Fail(fmt.Errorf("%w: replica %d has committed log entry %d, which this leader lacks; a disk of the group was restored from a snapshot",
 			ErrLost, witness, index))
 	}
 }
@@ -125,7 +125,7 @@ func (g *guard) lacksCommitted(witness, index uint64) {
 // entry, or if this member's disk was restored and it cannot trust the leader's term yet.
 func (g *guard) screenLeader(m *pb.Message) bool {
 	if g.diskRestored.Load() && (m.GetTerm() < g.newTerm || !g.heardAllVoters()) {
-		g.outlast(m, "its disk was rolled back")
+		g.outlast(m, "its disk was restored from a snapshot")
 		return false
 	}
 	if index := g.conflictWith(m); index != 0 {
@@ -133,7 +133,7 @@ func (g *guard) screenLeader(m *pb.Message) bool {
 			return false // The log is behind Raft's view of it. The leader tries again.
 		}
 		if g.conflict.Term != m.GetTerm() {
-			g.r.cfg.logger().Error("Leader lacks a committed log entry; a disk was rolled back",
+			g.r.cfg.logger().Error("Leader lacks a committed log entry; a disk was restored from a snapshot",
 				"leader", m.GetFrom(), "term", m.GetTerm(), "index", index)
 		}
 		g.conflict = wal.Position{Index: index, Term: m.GetTerm()}
@@ -205,7 +205,7 @@ func (g *guard) outlast(m *pb.Message, why string) {
 	}
 }
 
-// screenCandidate reports whether a rolled-back member may consider a request for its vote.
+// screenCandidate reports whether a restored member may consider a request for its vote.
 func (g *guard) screenCandidate(m *pb.Message) bool {
 	log := wal.Position{Index: m.GetIndex(), Term: m.GetLogTerm()}
 	if m.GetType() == pb.MsgPreVote && !slices.Contains(g.heard, m.GetFrom()) {
@@ -273,7 +273,7 @@ func (g *guard) tickGuard() {
 	if g.blocked && g.mayLead() {
 		g.blocked, g.r.candidate.campaignAt = false, g.r.ticks
 	}
-	// A rolled-back member has recovered once it applies an entry of a new term. That entry is durable here, and comes
+	// A restored member has recovered once it applies an entry of a new term. That entry is durable here, and comes
 	// after every entry that was ever committed.
 	if g.diskRestored.Load() && g.r.lead != 0 && g.r.appliedTerm >= g.newTerm {
 		g.diskRestored.Store(false)

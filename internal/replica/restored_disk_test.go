@@ -179,7 +179,7 @@ func TestSoleVoterWaitsForConfirmation(t *testing.T) {
 		}
 		confirmed = true
 		if b.wait(r, 2, nil); !r.Status().Leading || r.DiskRestored() {
-			t.Errorf("after the confirmation: %+v, rolled back: %t", r.Status(), r.DiskRestored())
+			t.Errorf("after the confirmation: %+v, disk restored: %t", r.Status(), r.DiskRestored())
 		}
 	}
 }

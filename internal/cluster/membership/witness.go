@@ -296,7 +296,7 @@ func (w *Witness) store(interval time.Duration) {
 		w.unsynced, w.synced = err != nil, time.Now()
 	}
 	if err != nil {
-		c.Options.Logger.Debug("Failed to save the peers' log positions for rollback detection", "error", err)
+		c.Options.Logger.Debug("Failed to save the peers' log positions, which detect restored disks", "error", err)
 	}
 }
 
