@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
@@ -46,8 +45,7 @@ func statusOf(err error) int {
 	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrAuthRevoked),
 		errors.Is(err, nats.ErrAccountAuthExpired):
 		return http.StatusUnauthorized
-	// nats.go keeps only the text of a refused direct get.
-	case errors.Is(err, nats.ErrPermissionViolation), strings.HasPrefix(err.Error(), "nats: permissions violation: "):
+	case natskv.Denied(err):
 		return http.StatusForbidden
 	case errors.Is(err, jetstream.ErrBucketNotFound), errors.Is(err, jetstream.ErrBadBucket), errors.Is(err, jetstream.ErrStreamNotFound):
 		return http.StatusNotFound
@@ -59,7 +57,7 @@ func statusOf(err error) int {
 		return http.StatusPreconditionFailed
 	case errors.As(err, &api) && apiStatuses[api.ErrorCode] != 0:
 		return apiStatuses[api.ErrorCode]
-	case api != nil && slices.Contains([]int{http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound}, api.Code):
+	case api != nil && (api.Code == http.StatusBadRequest || api.Code == http.StatusNotFound):
 		return api.Code
 	}
 	return http.StatusServiceUnavailable

@@ -151,7 +151,7 @@ func (c *call) expectedRevision(ctx context.Context, p preconditions, first bool
 	// With a single ETag, the read is needed only to detect a delete marker, because the server compares the revisions.
 	// So go ahead with the write if the user may not read, or if the read was stale.
 	if tags := p.match.revisions; len(tags) == 1 && p.evaluate(true, tags[0]) == 0 {
-		if errors.Is(err, nats.ErrPermissionViolation) || err == nil && current.Revision < tags[0] {
+		if natskv.Denied(err) || err == nil && current.Revision < tags[0] {
 			return &tags[0], true, nil
 		}
 	}

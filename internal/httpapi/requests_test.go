@@ -41,6 +41,16 @@ func TestCompareAndSwapWithoutReadPermission(t *testing.T) {
 	s.want(403, "", "GET ", basic("writer"))
 }
 
+func TestCompareAndSwapWithoutReadGrant(t *testing.T) {
+	s := newSite(t, `authorization { users: [{user: admin, password: pw},
+		{user: writer, password: pw, kv: [{bucket: B, keys: own, allow: [write]}]}] }`, nats.UserInfo("admin", "pw"))
+	s.want(200, "", "PUT B/own 1", basic("writer"), "If-None-Match: *")
+	s.want(200, "", "PUT B/own 2", basic("writer"), `If-Match: "1"`)
+	s.want(412, "", "PUT B/own 3", basic("writer"), `If-Match: "1"`)
+	s.want(403, "", "PUT B/own 3", basic("writer"), "If-Match: *")
+	s.want(403, "", "PUT B/other 3", basic("writer"), `If-Match: "1"`)
+}
+
 func TestInvalidRequestsAreTheClientsFault(t *testing.T) {
 	s := newSite(t, "")
 	long := strings.Repeat("k", 5000)

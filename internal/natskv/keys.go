@@ -104,10 +104,11 @@ func Unsupported(err error) bool {
 	return errors.Is(err, nats.ErrNoResponders) || HasCode(err, api.ErrRequiredAPILevel.ErrCode)
 }
 
-// Denied reports whether a multi-key request failed because the user lacks a permission.
+// Denied reports whether a request failed because the user lacks a subject permission or a grant.
 func Denied(err error) bool {
 	var refused *jetstream.APIError
-	return errors.Is(err, nats.ErrPermissionViolation) || errors.As(err, &refused) && refused.Code == api.ErrKeysDenied.Code
+	return errors.Is(err, nats.ErrPermissionViolation) || errors.As(err, &refused) && refused.Code == api.ErrKeysDenied.Code ||
+		err != nil && strings.Contains(err.Error(), "nats: permissions violation: ") // nats.go keeps only the text of a refused direct get.
 }
 
 // request sends a request about the keys that match a filter.
