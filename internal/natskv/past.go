@@ -51,7 +51,7 @@ func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtReque
 	for {
 		var page api.ReadAtResponse
 		err := b.request(ctx, api.ReadAtSubject, filter, req, &page)
-		if Unsupported(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) || err == nil && page.Remaining == nil {
+		if Unsupported(err) && !Denied(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) || err == nil && page.Remaining == nil {
 			return ErrNoChanges
 		} else if err != nil {
 			return err
