@@ -15,6 +15,11 @@ func (l *life) complains(line []byte) {
 	if l.host.w.done.Load() && bytes.Contains(line, []byte("lost its quorum for good")) {
 		return // The cluster was recovered from one server, which did not have every bucket.
 	}
+	// The bulk writes of fillRepeatedly can fill any small disk until its next checkpoint, for example after a restart.
+	// That procedure checks that the logs stay bounded and that writes resume.
+	if l.host.w.bulkWrites.Load() && bytes.Contains(line, []byte("Disk is nearly full")) {
+		return
+	}
 	for _, fine := range []string{"Stream has no leader", "KV_memory", "KV_" + singlePrefix} { // Others are away; what is in memory goes with the process.
 		if bytes.Contains(line, []byte(fine)) {
 			return

@@ -24,6 +24,8 @@ func (o *operator) fillRepeatedly() {
 	if !o.create(b.StreamConfig()) {
 		return
 	}
+	o.w.bulkWrites.Store(true)
+	defer o.w.bulkWrites.Store(false)
 	long := o.random.IntN(3)
 	for round := 0; round < 3 && !o.w.over(); round++ {
 		bytes := 3 << 20 // More than is left of the active segment and its successor, so the log's writer has to wait.

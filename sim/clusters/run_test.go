@@ -143,6 +143,7 @@ type world struct {
 	lives atomic.Int64
 
 	unlucky         atomic.Pointer[host] // see disks_test.go
+	bulkWrites      atomic.Bool          // fillRepeatedly is running
 	buckets         []*bucket
 	asked, answered atomic.Int64
 	resting         atomic.Bool // clients stop
