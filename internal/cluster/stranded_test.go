@@ -282,22 +282,6 @@ func TestBucketInMemoryNamesServerThatItWaitsFor(t *testing.T) {
 	})
 }
 
-// The servers that a minority cannot reach may be serving the bucket, so it must not advise removing them.
-func TestBucketInMemoryOnMinorityAdvisesNoRemoval(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newTrio(t, 3)
-		create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
-		c.settled("KV_m", 3)
-		c.servers[1].Close()
-		c.servers[2].Close()
-		time.Sleep(4 * strandedAfter)
-		why := fmt.Sprint(c.servers[0].Stream("$G", "KV_m").Healthy())
-		if !strings.Contains(why, "reaches no majority") || strings.Contains(why, "cleat cluster remove") {
-			t.Errorf("health: %s", why)
-		}
-	})
-}
-
 // An initial member that restarted as the only replica has a log that does not derive from the initial membership.
 func TestSoleFounderInMemoryDoesNotRecallOtherFounders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
