@@ -131,7 +131,7 @@ no_auth_user: a`)
 		return int(succeeded.Load())
 	}
 	stored := atOnce(60, func(string) (string, []byte) { return "S", make([]byte, 20<<10) })
-	if stored < 25 || stored > 51 {
+	if stored < 25 || stored > 57 { // 51 fit, and a cluster may exceed a quota by one eighth.
 		t.Errorf("%d values of 20 KiB are stored on three replicas under a limit of 3 MiB", stored)
 	}
 	info, err := js.AccountInfo(ctx)
