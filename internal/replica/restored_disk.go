@@ -33,8 +33,8 @@ const leftBehindTicks = 2*electionTicks + 2*heartbeatTicks
 // as an ordinary one.
 const conflictContext = 'x'
 
-// guard detects restored disks and keeps a restored member from voting. Only the goroutine that owns the replica
-// uses it, except for the atomic fields.
+// guard detects that a member's disk was restored from a snapshot, and keeps such a "restored member" from voting. Only
+// the goroutine that owns the replica uses it, except for the atomic fields.
 type guard struct {
 	r            *Replica
 	diskRestored atomic.Bool

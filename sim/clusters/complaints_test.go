@@ -15,8 +15,8 @@ func (l *life) complains(line []byte) {
 	if l.host.w.done.Load() && bytes.Contains(line, []byte("lost its quorum for good")) {
 		return // The cluster was recovered from one server, which did not have every bucket.
 	}
-	// The bulk writes of fillRepeatedly can fill any small disk until its next checkpoint, for example after a restart.
-	// That procedure checks that the logs stay bounded and that writes resume.
+	// fillRepeatedly writes enough to fill a healthy server's small disk until the server reclaims space, so the message
+	// is correct. fillRepeatedly itself checks that each WAL stays bounded and that writes resume.
 	if l.host.w.bulkWrites.Load() && bytes.Contains(line, []byte("Disk is nearly full")) {
 		return
 	}
