@@ -137,6 +137,17 @@ func (c *Cluster) AwaitGone(was *meta.Stream, done func(error)) {
 	})
 }
 
+// AwaitAssigned calls done once this server knows the stream with that Raft group under the given revision of its
+// configuration, or a later one. It does not wait for the local replica.
+func (c *Cluster) AwaitAssigned(k meta.Key, group, revision uint64, done func(*Stream, error)) {
+	if c.Meta() == nil { // This server has not joined its cluster yet.
+		done(nil, ErrUnavailable)
+		return
+	}
+	issued := (&meta.Stream{Group: group}).IssuedAt()
+	c.reconciler.await(k, &readyWait{group: group, issued: issued, revision: revision, assigned: true, done: done})
+}
+
 // FindStream finds a stream as of now. Unlike Stream it does not take one that this server has not
 // heard of yet, or has not opened yet after a start, for one that does not exist: done gets nil
 // only if the meta group knows of none, and otherwise waits until the stream serves.

@@ -55,6 +55,7 @@ type readyWait struct {
 	group    uint64
 	issued   uint64 // see meta.Stream.IssuedAt
 	revision uint64 // 0 waits for the deletion
+	assigned bool   // the new assignment is enough; the local replica may still be behind
 	until    time.Time
 	done     func(*Stream, error)
 }
@@ -120,7 +121,7 @@ func (w *readyWait) fulfilled(s *Stream) bool {
 	if w.revision == 0 {
 		return !is
 	}
-	return is && !s.gone.Load() && s.serves(w.revision)
+	return is && !s.gone.Load() && (w.assigned && s.Assignment().Revision >= w.revision || s.serves(w.revision))
 }
 
 func (rc *reconciler) setWaiting(k meta.Key, ws []*readyWait) {

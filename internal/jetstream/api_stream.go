@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -50,9 +51,7 @@ func (c streamCall) tryCreate(mayRepeat bool) {
 // exists answers a creation of a stream that has the requested configuration already. If no server can report its state
 // the request fails, because the stream must not look new and empty.
 func (c streamCall) exists(cs *cluster.Stream) {
-	if h := c.svc.of(cs); h != nil {
-		h.updated() // The client must find the stream on this server.
-	}
+	c.subscribe(cs)
 	c.lookUp(cs, settledSubject, forward.LeaderTimeout, func(info *api.StreamInfo, known bool) {
 		if !known {
 			c.refuse(cmp.Or(cs.RefusalIfLost(), api.ErrUnavailable))
@@ -102,19 +101,25 @@ func (c streamCall) replace(old, cfg *api.StreamConfig) {
 	})
 }
 
-// configured answers a creation or update once the stream serves.
+// configured answers a creation, update or restore once clients of every reachable server can use the stream.
 func (c streamCall) configured(cs *cluster.Stream, created bool, err error) {
 	if err != nil {
 		c.failed(err)
 		return
 	}
-	if h := c.svc.of(cs); h != nil {
-		h.updated() // Who hears of the stream shall find it.
-	}
-	c.lookUp(cs, settledSubject, forward.LeaderTimeout, func(info *api.StreamInfo, _ bool) {
-		c.svc.mirror.Reserve(cs, func() {
+	c.subscribe(cs)
+	// The two waits overlap, so that an unresponsive server costs one timeout.
+	var info *api.StreamInfo
+	var finished atomic.Int32
+	finish := func() {
+		if finished.Add(1) == 2 {
 			c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info, DidCreate: created})
-		})
+		}
+	}
+	c.untilAssigned(cs, finish)
+	c.lookUp(cs, settledSubject, forward.LeaderTimeout, func(current *api.StreamInfo, _ bool) {
+		info = current
+		c.svc.mirror.Reserve(cs, finish)
 	})
 }
 
