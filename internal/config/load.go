@@ -58,11 +58,15 @@ type loader struct {
 func Load(f *Flags) (*Config, error) {
 	l := &loader{reader: &reader{strict: f.Strict}, cfg: unset()}
 	if f.ConfigFile != "" {
-		root, digest, err := readFile(f.ConfigFile)
+		files, err := readSources(f.ConfigFile)
 		if err != nil {
 			return nil, err
 		}
-		l.cfg.File, l.cfg.Digest = f.ConfigFile, digest
+		root, digest, err := parseSources(files)
+		if err != nil {
+			return nil, err
+		}
+		l.cfg.File, l.cfg.Digest, l.cfg.Warnings = f.ConfigFile, digest, repeatedKV(files)
 		l.root(root)
 	} else {
 		l.cfg.JetStream.Enabled = !f.AsNATS

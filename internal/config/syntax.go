@@ -14,12 +14,9 @@ import (
 	"github.com/nats-io/nats-server/v2/conf"
 )
 
-// readFile parses a configuration file and the files that it includes. It checks only the syntax.
-func readFile(path string) (root value, digest string, err error) {
-	files, err := readSources(path)
-	switch {
-	case err != nil:
-		return value{}, "", err
+// parseSources parses a configuration file and the files that it includes. It checks only the syntax.
+func parseSources(files []source) (root value, digest string, err error) {
+	switch path := files[0].path; {
 	case !slices.ContainsFunc(files, func(f source) bool { return f.marked }):
 		m, digest, err := conf.ParseFileWithChecksDigest(path)
 		return value{raw: m, at: place{file: path}}, digest, err
