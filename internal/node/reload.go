@@ -90,6 +90,11 @@ func unreloadable(old, next *config.Config) error {
 		{"ports_file_dir", old.PortsFileDir, next.PortsFileDir},
 		{"kv http", old.HTTPAPI, next.HTTPAPI},
 		{"tls, if it is added or removed while kv http is set", old.HTTPAPI.Port != 0 && old.TLS != nil, next.HTTPAPI.Port != 0 && next.TLS != nil},
+		{"kv storage", old.KV.Storage, next.KV.Storage},
+		{"kv stale_reads", old.KV.StaleReads, next.KV.StaleReads},
+		{"kv lease_reads", old.KV.LeaseReads, next.KV.LeaseReads},
+		{"kv change_log_size", old.KV.ChangeLogSize, next.KV.ChangeLogSize},
+		{"kv min_replicas", old.KV.MinReplicas, next.KV.MinReplicas},
 		{"kv", old.KV, next.KV},
 		{"log", fixedLog(old.Log), fixedLog(next.Log)},
 	} {

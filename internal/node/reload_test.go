@@ -27,6 +27,7 @@ func TestUnreloadable(t *testing.T) {
 		"websocket tls":    func(c *config.Config) { c.WebSocket.TLS = nil },
 		"websocket":        func(c *config.Config) { c.WebSocket.SameOrigin = true },
 		"kv console":       func(c *config.Config) { c.Monitor.Console = config.ConsoleOn },
+		"kv min_replicas":  func(c *config.Config) { c.KV.MinReplicas = 3 },
 		"server_name":      func(c *config.Config) { c.ServerName = "other" },
 	} {
 		err := unreloadable(load(func(*config.Config) {}), load(change))
