@@ -6,29 +6,35 @@ import (
 	"strings"
 )
 
-// blockSyntax matches a quoted string, the opening of a kv block, or any other brace.
-var blockSyntax = regexp.MustCompile(`(?m)"(?:\\.|[^"\\\n])*"|'[^'\n]*'|(?:^|[ \t,;])kv\s*[:=]?\s*\{|[{}]`)
+// blockSyntax matches a quoted string, a brace, or a kv field up to the brace or bracket that opens its value.
+var blockSyntax = regexp.MustCompile(`(?m)"(?:\\.|[^"\\\n])*"|'[^'\n]*'|[{}]|(\bkv)\s*[:=]?\s*[{\[]`)
 
-// repeatedKV warns if the files have several top-level kv blocks. The parser keeps only the last one and leaves no
-// trace of the others, so the text is searched. Nested blocks are users' grants.
+// repeatedKV warns about each block that has several kv fields: the server's settings, or a user's grants. The parser
+// keeps only the last one and leaves no trace of the others, so the text is searched.
 func repeatedKV(files []source) (warnings []string) {
-	var places []string
-	for _, f := range files {
-		text, depth := commentSyntax.ReplaceAllString(f.text, "$1"), 0
-		for _, span := range blockSyntax.FindAllStringIndex(text, -1) {
-			switch token := text[span[0]:span[1]]; {
-			case token == "}":
-				depth--
-			case strings.HasSuffix(token, "{"):
-				if depth == 0 && token != "{" {
-					places = append(places, fmt.Sprintf("%s:%d", f.path, 1+strings.Count(text[:span[0]], "\n")))
-				}
-				depth++
-			}
+	report := func(places []string) {
+		if len(places) > 1 {
+			warnings = append(warnings, "kv is repeated, and only the last one takes effect; merge those at "+strings.Join(places, ", "))
 		}
 	}
-	if len(places) < 2 {
-		return nil
+	open := [][]string{nil} // The places of the kv fields in each open block. All files share the outermost one.
+	for _, f := range files {
+		text := commentSyntax.ReplaceAllString(f.text, "$1")
+		for _, m := range blockSyntax.FindAllStringSubmatchIndex(text, -1) {
+			inner := len(open) - 1
+			if m[2] >= 0 {
+				open[inner] = append(open[inner], fmt.Sprintf("%s:%d", f.path, 1+strings.Count(text[:m[0]], "\n")))
+			}
+			switch last := text[m[1]-1]; {
+			case last == '{':
+				open = append(open, nil)
+			case last == '}' && inner > 0:
+				report(open[inner])
+				open = open[:inner]
+			}
+		}
+		open = open[:1]
 	}
-	return []string{fmt.Sprintf("only the last of several kv blocks takes effect; merge those at %s", strings.Join(places, ", "))}
+	report(open[0])
+	return warnings
 }

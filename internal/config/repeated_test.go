@@ -6,10 +6,11 @@ import (
 	"testing"
 )
 
-func TestRepeatedKVBlockIsReported(t *testing.T) {
+func TestRepeatedKVIsReported(t *testing.T) {
 	const (
 		first  = "kv { min_replicas: 1 }\n"
 		second = "kv: { log_format: json }\n"
+		grant  = "kv: [{ bucket: b, allow: [read] }]"
 	)
 	for name, c := range map[string]struct{ main, included, want string }{
 		"one block":   {main: first},
@@ -19,6 +20,8 @@ func TestRepeatedKVBlockIsReported(t *testing.T) {
 		"a comment":   {main: first + "# " + second},
 		"a string":    {main: first + `server_tags: ["a kv {"]`},
 		"a grant":     {main: first + "authorization { users: [{ user: a, password: \"}}\"\nkv: { bucket: b, allow: [read] } }] }"},
+		"two users":   {main: "authorization { users: [{ user: a, " + grant + " }, { user: b, " + grant + " }] }"},
+		"two grants":  {main: "authorization { users: [{ user: a, " + grant + "\n" + grant + " }] }", want: "main.conf:1, main.conf:2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
