@@ -96,6 +96,7 @@ func unreloadable(old, next *config.Config) error {
 		{"kv change_log_size", old.KV.ChangeLogSize, next.KV.ChangeLogSize},
 		{"kv min_replicas", old.KV.MinReplicas, next.KV.MinReplicas},
 		{"kv", old.KV, next.KV},
+		{"kv log_format", old.Log.Format, next.Log.Format},
 		{"log", fixedLog(old.Log), fixedLog(next.Log)},
 	} {
 		if !reflect.DeepEqual(f.old, f.next) {

@@ -28,6 +28,7 @@ func TestUnreloadable(t *testing.T) {
 		"websocket":        func(c *config.Config) { c.WebSocket.SameOrigin = true },
 		"kv console":       func(c *config.Config) { c.Monitor.Console = config.ConsoleOn },
 		"kv min_replicas":  func(c *config.Config) { c.KV.MinReplicas = 3 },
+		"kv log_format":    func(c *config.Config) { c.Log.Format = config.LogFormatJSON },
 		"server_name":      func(c *config.Config) { c.ServerName = "other" },
 	} {
 		err := unreloadable(load(func(*config.Config) {}), load(change))
