@@ -74,9 +74,9 @@ New writes reuse the revisions that were issued after the backup, and so their f
 		note("warning: revisions and fencing tokens issued after this backup will be issued again; cleat backup restore avoids that")
 		kv, err := r.JS.KeyValue(ctx, bucket)
 		if err != nil {
-			return kvclient.Explain(err, bucket, "")
+			return afterChange(kvclient.Explain(err, bucket, ""), bucket, "restored")
 		}
-		return r.showStatus(ctx, kv)
+		return afterChange(r.showStatus(ctx, kv), bucket, "restored")
 	})
 	f := cmd.Flags()
 	f.IntVar(&o.Replicas, "replicas", 0, "restore with `N` replicas (default: as in the backup)")

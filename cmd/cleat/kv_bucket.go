@@ -168,7 +168,7 @@ func (k *kvCommand) addCommand() *cobra.Command {
 			r.settle(ctx, kv)
 			r.warnOfOriginTTL(ctx, b)
 			r.warnOfMarkerTTL(b, &jetstream.StreamConfig{Name: "KV_" + cfg.Bucket, MaxMsgsPerSubject: int64(b.history), SubjectDeleteMarkerTTL: cfg.LimitMarkerTTL})
-			return r.showStatus(ctx, kv)
+			return afterChange(r.showStatus(ctx, kv), args[0], "created")
 		}),
 	}
 	b.addFlags(cmd.Flags())
@@ -296,7 +296,7 @@ func (k *kvCommand) editCommand() *cobra.Command {
 					return err
 				}
 			}
-			return r.showStatus(ctx, kv)
+			return afterChange(r.showStatus(ctx, kv), args[0], "updated")
 		}),
 	}
 	b.addFlags(cmd.Flags())

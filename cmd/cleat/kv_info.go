@@ -82,6 +82,16 @@ func (r *clientRun) settle(ctx context.Context, kv jetstream.KeyValue) {
 	}
 }
 
+// afterChange explains a failure to read a bucket that a command has already changed. The usual advice for such an error
+// would say that nothing was changed.
+func afterChange(err error, bucket, change string) error {
+	if code := cli.ExitCode(err); code == cli.ExitUnavailable {
+		return &cli.Error{Code: code, Err: fmt.Errorf("bucket %s was %s, but is unavailable now: %w", bucket, change, err),
+			Hints: []string{"check its servers: cleat cluster check"}}
+	}
+	return err
+}
+
 // showStatus shows a bucket's configuration and state.
 func (r *clientRun) showStatus(ctx context.Context, kv jetstream.KeyValue) error {
 	info, err := streamInfo(ctx, kv)
