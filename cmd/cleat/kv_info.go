@@ -82,8 +82,8 @@ func (r *clientRun) settle(ctx context.Context, kv jetstream.KeyValue) {
 	}
 }
 
-// afterChange explains a failure to read a bucket that a command has already changed. The usual advice for such an error
-// would say that nothing was changed.
+// afterChange rewrites an "unavailable" error from the status read that follows a successful create, edit or restore.
+// The default hint for that error says "nothing was changed", which would be false here.
 func afterChange(err error, bucket, change string) error {
 	if code := cli.ExitCode(err); code == cli.ExitUnavailable {
 		return &cli.Error{Code: code, Err: fmt.Errorf("bucket %s was %s, but is unavailable now: %w", bucket, change, err),

@@ -137,8 +137,9 @@ func (c *Cluster) AwaitGone(was *meta.Stream, done func(error)) {
 	})
 }
 
-// AwaitAssigned calls done once this server knows the stream with that Raft group under the given revision of its
-// configuration, or a later one. It does not wait for the local replica.
+// AwaitAssigned calls done once this server has received the given revision of a stream's configuration, or a later
+// one, from the meta group. It does not wait for the local replica to apply it. group is the id of the stream's Raft
+// group, which distinguishes the stream from a recreated one with the same name.
 func (c *Cluster) AwaitAssigned(k meta.Key, group, revision uint64, done func(*Stream, error)) {
 	if c.Meta() == nil { // This server has not joined its cluster yet.
 		done(nil, ErrUnavailable)

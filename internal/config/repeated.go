@@ -10,7 +10,7 @@ import (
 var blockSyntax = regexp.MustCompile(`(?m)"(?:\\.|[^"\\\n])*"|'[^'\n]*'|[{}]|(\bkv)\s*[:=]?\s*[{\[]`)
 
 // repeatedKV warns about each block that has several kv fields: the server's settings, or a user's grants. The parser
-// keeps only the last one and leaves no trace of the others, so the text is searched.
+// returns only the last of them, so this function searches the files' text instead of the parsed values.
 func repeatedKV(files []source) (warnings []string) {
 	report := func(places []string) {
 		if len(places) > 1 {

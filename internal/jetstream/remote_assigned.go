@@ -18,9 +18,9 @@ type assignedRequest struct {
 	Revision uint64 `json:"revision"`
 }
 
-// untilAssigned calls done once the other servers accept puts and gets under the stream's current configuration. A
-// server that lags behind the meta group would answer them with "no responders". An unresponsive server delays done by
-// at most forward.GatherTimeout.
+// untilAssigned calls done once the other reachable servers have subscribed to the stream's current subjects. Until a
+// server has, it answers puts and gets with "no responders". The wait ends after forward.GatherTimeout, even if a server
+// has not replied.
 func (c streamCall) untilAssigned(cs *cluster.Stream, done func()) {
 	if c.svc.remote == nil {
 		done()
