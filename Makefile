@@ -4,7 +4,7 @@ SHELL       := bash
 GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 93eccc63
+FROM        ?= 16227560
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 8f7d213,$(FROM)),,|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.

@@ -17,7 +17,7 @@ import (
 //	6  conditional commands about servers; members decide when to reset an in-memory stream; a redirected plan
 //	   can keep a replica
 //	7  and later: see the constants below
-const Format = 11
+const Format = 12
 
 // FormatBase is the oldest cluster format that is compatible with this build. Given the same commands, a server of that
 // format stores the same records as this build, so their replicas can be compared. A feature of a later format is used
@@ -66,6 +66,14 @@ const (
 	FormatSettings = 11 // an update can be conditional on the stream's settings; see UpdateStream.Expected
 
 	FormatRestore = 11 // promoting a mirror advances the bucket's revision; see stream.Configure
+
+	FormatCompaction = 12 // servers remove old delete markers
+
+	FormatHistories = 12 // a stream records where its history branched
+
+	FormatOrigins = 12 // messages between servers say whether they carry a bucket's data
+
+	FormatConditions = 12 // buckets accept atomic batches, which can check keys without writing them
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
