@@ -58,6 +58,9 @@ type Config struct {
 	NoAuthUser    string     // user of connections that bring no credentials
 	Operator      *Operator  // nil: no operator mode
 
+	// ExclusiveGrants keeps subject permissions from opening buckets to users with grants. Unlike KV it can be reloaded.
+	ExclusiveGrants bool
+
 	JetStream JetStream
 	Cluster   Cluster
 	LeafNodes LeafNodes

@@ -175,6 +175,7 @@ func (l *loader) kv(v value) {
 		"lease_reads":          l.boolean(&c.KV.LeaseReads),
 		"min_replicas":         integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
 		"buckets":              l.bucketRules,
+		"exclusive_grants":     l.boolean(&c.ExclusiveGrants),
 		"change_log_size":      l.changeLogSize,
 		"replace_after":        l.replaceAfter,
 		"transfer_rate":        l.transferRate,
