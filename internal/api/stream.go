@@ -127,6 +127,8 @@ type StreamInfo struct {
 	Sources    []*StreamSourceInfo `json:"sources,omitempty"`
 	Alternates []StreamAlternate   `json:"alternates,omitempty"`
 	TimeStamp  time.Time           `json:"ts"`
+
+	History *History `json:"cleat_history,omitempty"` // nil from other servers; see History.OrFirst
 }
 
 // StreamSourceInfo is the progress of a mirror or source. Active is -1 before the first contact.
@@ -138,6 +140,8 @@ type StreamSourceInfo struct {
 	Error             *Error             `json:"error,omitempty"`
 	FilterSubject     string             `json:"filter_subject,omitempty"`
 	SubjectTransforms []SubjectTransform `json:"subject_transforms,omitempty"`
+
+	Position *SourcePosition `json:"cleat_position,omitempty"` // of a source, as of the stream's State
 }
 
 // StreamAlternate names a mirror that can serve direct gets.
