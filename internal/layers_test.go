@@ -41,7 +41,7 @@ const policy = `
 	sys/rawio < cluster/peer, server, broker/leaf;
 	sys/preauth < cluster/peer, server, broker/leaf;
 	sys/bufpool < storage/filelog, cluster/peer, server;
-	cluster/transfer, sys/uptime < cluster;
+	cluster/transfer, sys/disk, sys/uptime < cluster;
 	sys/disk, sys/descriptors < node;
 
 	# State and replication. replica declares what a machine is; stream and meta are machines.
@@ -91,6 +91,7 @@ const policy = `
 	cli/kvclient, sys/child < cli/lock < cmd/cleat;
 	wal, stream, ENGINES < cli/inspect;
 	kv, config < cli;
+	cli, deploy < cli/setup < cmd/cleat;
 	kv, sys/escape < cli/keyfile;
 	cli, cli/keyfile, jetstream/backup < cli/kvclient < cli/adopt;
 	sys/child < cli/adopt;

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -38,7 +39,7 @@ buckets regain their configured number of replicas.`,
 		if from == "" {
 			return cli.Usagef("--from is required: give the data directory of the surviving server")
 		}
-		o, err := key.offlineOptions(cmd, from)
+		o, err := key.offlineOptions(cmd, from, accept)
 		if err != nil {
 			return err
 		}
@@ -61,9 +62,9 @@ buckets regain their configured number of replicas.`,
 }
 
 // offlineOptions returns the options that open the data directory of a stopped server.
-func (k *keyFlags) offlineOptions(cmd *cobra.Command, dir string) (o cluster.Options, err error) {
+func (k *keyFlags) offlineOptions(cmd *cobra.Command, dir string, writes bool) (o cluster.Options, err error) {
 	if o.Dir, err = filepath.Abs(dir); err == nil {
-		o.FS, err = k.disk(o.Dir)
+		o.FS, err = k.disk(o.Dir, writes)
 	}
 	o.Logger = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), &slog.HandlerOptions{Level: slog.LevelWarn}))
 	return o, err
@@ -101,7 +102,11 @@ func printRecovery(out *cli.Printer, r *cluster.Recovery) {
 		}
 		switch s.Outcome {
 		case cluster.OutcomeKept:
-			out.Printf("  %s: kept, %s, last sequence %d\n", what, cli.Plural(int(s.Messages), "message"), s.LastSeq)
+			written := ""
+			if !s.LastWrite.IsZero() {
+				written = ", last write " + s.LastWrite.Format(time.RFC3339)
+			}
+			out.Printf("  %s: kept, %s, last sequence %d%s\n", what, cli.Plural(int(s.Messages), "message"), s.LastSeq, written)
 		case cluster.OutcomeEmpty:
 			out.Printf("  %s: starts empty, because it uses memory storage\n", what)
 		default:

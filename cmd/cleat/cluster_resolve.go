@@ -105,7 +105,7 @@ group. Copy the data directories first: the writes that only a discarded replica
 }
 
 func (f *resolveFlags) resolve(cmd *cobra.Command, dir string, decide func([]*cluster.Conflict) error) (all []*cluster.Conflict, err error) {
-	o, err := f.key.offlineOptions(cmd, dir)
+	o, err := f.key.offlineOptions(cmd, dir, f.keep != "" || f.discard != "" && f.accept)
 	if err != nil {
 		return nil, err
 	}

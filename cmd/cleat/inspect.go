@@ -39,7 +39,8 @@ The exit code is 1 if any data is corrupt.`,
 // offlineClient looks at files.
 type offlineClient struct {
 	client
-	key keyFlags
+	key     keyFlags
+	discard []string // the replicas to repair
 }
 
 // place is what a command is to look at.
@@ -56,9 +57,9 @@ func (k *offlineClient) offline(do func(out *cli.Printer, at place) error) func(
 		if err != nil {
 			return err
 		}
-		at := place{fs: disk.Private, root: inspect.Root(disk.Private, path), path: path}
+		at := place{fs: disk.Overlay(disk.Private), root: inspect.Root(disk.Private, path), path: path}
 		if at.root != "" {
-			if at.fs, err = k.key.disk(at.root); err != nil {
+			if at.fs, err = k.key.disk(at.root, len(k.discard) > 0); err != nil {
 				return err
 			}
 		}
@@ -166,7 +167,6 @@ func (k *offlineClient) inspectSnapshot() *cobra.Command {
 }
 
 func (k *offlineClient) inspectRepair() *cobra.Command {
-	var discard []string
 	cmd := &cobra.Command{
 		Use:   "repair DIRECTORY",
 		Short: "List corrupt replicas and optionally discard their corrupt data",
@@ -186,7 +186,7 @@ replica, because other streams are rebuilt from their remaining replicas.`,
 		if err != nil {
 			return err
 		}
-		err = discardDamaged(at, repairs, discard)
+		err = discardDamaged(at, repairs, k.discard)
 		left := slices.ContainsFunc(repairs, func(r *inspect.Repair) bool { return !r.Done })
 		if out.Structured() {
 			return errors.Join(err, damageIf(left && err == nil, out.List(repairs)))
@@ -201,7 +201,7 @@ replica, because other streams are rebuilt from their remaining replicas.`,
 		}
 		return damageIf(left, err)
 	})
-	cmd.Flags().StringSliceVar(&discard, "discard-damaged", nil, "permanently discard the corrupt data of this `REPLICA`, named as in the report")
+	cmd.Flags().StringSliceVar(&k.discard, "discard-damaged", nil, "permanently discard the corrupt data of this `REPLICA`, named as in the report")
 	return cmd
 }
 

@@ -4,12 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/node"
 	"github.com/cleatkv/cleat/internal/sys/disk"
@@ -28,14 +30,19 @@ func (k *keyFlags) add(cmd *cobra.Command) {
 	f.StringVar(&k.env, "key-env", "", "read the encryption key from an environment `VARIABLE`")
 }
 
-// disk returns the file system for a data directory.
-func (k *keyFlags) disk(dir string) (vfs.FS, error) {
+// disk returns the file system through which an offline command opens a data directory. Unless writes is set, changes
+// stay in memory. Otherwise new files belong to the server's user, whoever runs the command.
+func (k *keyFlags) disk(dir string, writes bool) (vfs.FS, error) {
 	keys, err := k.keys()
 	if err != nil {
 		return nil, err
 	}
 	keys.Report = func(text string) { fmt.Fprintln(cli.Stderr, text) }
-	fs, err := disk.Open(disk.Private, dir, keys)
+	base := disk.Overlay(disk.Private)
+	if writes {
+		base = disk.OwnedLike(filepath.Join(dir, host.WALDir), dir)
+	}
+	fs, err := disk.Open(base, dir, keys)
 	if errors.Is(err, disk.ErrKeyMissing) || errors.Is(err, disk.ErrKeyWrong) {
 		return nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"supply the encryption key with --config, --key-file or --key-env"}}
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
@@ -15,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -52,6 +54,8 @@ type RecoveredStream struct {
 	Messages uint64 `json:"messages"`
 	LastSeq  uint64 `json:"last_sequence"`
 	Why      string `json:"why"` // of what is lost
+
+	LastWrite time.Time `json:"last_write,omitzero"`
 }
 
 // What becomes of a stream.
@@ -73,9 +77,12 @@ type recovery struct {
 	report  *Recovery
 }
 
-// Recover makes the server of a directory a cluster of its own if accept is set; otherwise it only says what
-// there is. The server must not run.
+// Recover turns the stopped server of a directory into a cluster of its own. Unless accept is set, it replays the logs
+// on an overlay, so that it reports the same result and changes no file.
 func Recover(o Options, accept bool) (report *Recovery, err error) {
+	if !accept {
+		o.FS = disk.Overlay(o.FS)
+	}
 	c := New(o)
 	r := &recovery{c: c, report: &Recovery{Removed: []string{}, Streams: []RecoveredStream{}}}
 	defer func() {
@@ -159,7 +166,7 @@ func (r *recovery) check(streams bool) error {
 			return err
 		}
 		r.look()
-		return nil
+		return r.forceStreams()
 	})
 }
 
@@ -252,8 +259,7 @@ func (r *recovery) lookAt(a *meta.Stream) RecoveredStream {
 	s.local.Store(l)
 	r.c.streams[s.key] = s // So that it is closed with the rest.
 	r.kept = append(r.kept, s)
-	st := l.engine.State()
-	found.Outcome, found.Messages, found.LastSeq = OutcomeKept, st.Msgs, st.LastSeq
+	found.Outcome = OutcomeKept
 	return found
 }
 
@@ -352,12 +358,14 @@ func (r *recovery) forceStreams() error {
 	return nil
 }
 
-// count corrects what the report says of a stream whose log has been executed.
+// count reports the contents of a stream whose log has been replayed.
 func (r *recovery) count(s *Stream, l *local) {
 	st := l.engine.State()
 	for i := range r.report.Streams {
 		if f := &r.report.Streams[i]; f.Account == s.key.Account && f.Stream == s.key.Name {
-			f.Messages, f.LastSeq = st.Msgs, st.LastSeq
+			if f.Messages, f.LastSeq = st.Msgs, st.LastSeq; st.LastTime != 0 {
+				f.LastWrite = time.Unix(0, st.LastTime).UTC()
+			}
 		}
 	}
 }

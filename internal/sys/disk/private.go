@@ -21,25 +21,31 @@ const (
 
 // Private is the file system of the machine, on which new files and directories are for their owner only,
 // whatever the umask is.
-var Private vfs.FS = private{vfs.Default}
+var Private vfs.FS = private{FS: vfs.Default}
 
-type private struct{ vfs.FS }
+type private struct {
+	vfs.FS
+	uid, gid int // the owner of new files, unless uid is 0; see OwnedLike
+}
 
-// claim makes an empty file, so that the next open finds it private: nobody can have opened it before.
-func claim(name string) error {
+// claim creates an empty private file, so that no other user can open it before its mode is set.
+func (p private) claim(name string) error {
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, privateFile)
 	if err != nil {
 		return err
 	}
-	return f.Close()
+	if p.uid != 0 {
+		err = f.Chown(p.uid, p.gid)
+	}
+	return errors.Join(err, f.Close())
 }
 
 // Create implements vfs.FS.
 func (p private) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	err := claim(name)
+	err := p.claim(name)
 	for errors.Is(err, fs.ErrExist) {
 		if err = os.Remove(name); err == nil || errors.Is(err, fs.ErrNotExist) {
-			err = claim(name)
+			err = p.claim(name)
 		}
 	}
 	if err != nil {
@@ -50,7 +56,7 @@ func (p private) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 
 // OpenReadWrite implements vfs.FS.
 func (p private) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
-	if err := claim(name); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := p.claim(name); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
 	return p.open(name, category, opts...)
@@ -66,7 +72,7 @@ func (p private) open(name string, category vfs.DiskWriteCategory, opts ...vfs.O
 
 // Lock implements vfs.FS.
 func (p private) Lock(name string) (io.Closer, error) {
-	if err := claim(name); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := p.claim(name); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
 	return p.FS.Lock(name)
@@ -74,7 +80,19 @@ func (p private) Lock(name string) (io.Closer, error) {
 
 // MkdirAll implements vfs.FS.
 func (p private) MkdirAll(dir string, perm fs.FileMode) error {
-	return p.FS.MkdirAll(dir, perm&privateDir)
+	if p.uid == 0 {
+		return p.FS.MkdirAll(dir, perm&privateDir)
+	}
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := p.MkdirAll(filepath.Dir(dir), perm); err != nil {
+		return err
+	}
+	if err := p.FS.MkdirAll(dir, perm&privateDir); err != nil {
+		return err
+	}
+	return os.Lchown(dir, p.uid, p.gid)
 }
 
 // Unwrap implements vfs.FS.
