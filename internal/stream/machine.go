@@ -193,6 +193,9 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	defer tx.Discard() // After a panic the engine must still close; see replica.PanicError.
 	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load()}
 	a.setRetention(s.window.Load())
+	if a.retainer == nil && a.set != nil && a.set.retainFor > 0 {
+		a.configureRetention() // An offline repair of this sole replica has discarded a corrupt window.
+	}
 	s.events = s.events[:0]
 	results := make([]any, len(commands))
 	values := make([]Result, len(commands))
