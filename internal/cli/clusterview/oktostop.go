@@ -121,9 +121,13 @@ func (v *View) quorumWithout(server, leader string, others []*api.PeerInfo, vote
 	if !member {
 		return ""
 	}
-	left := 0
+	left, full := 0, 0
 	for name, ok := range current { // order: counted
-		if ok && name != server {
+		switch {
+		case !ok || name == server:
+		case v.diskFull(name):
+			full++
+		default:
 			left++
 		}
 	}
@@ -138,5 +142,9 @@ func (v *View) quorumWithout(server, leader string, others []*api.PeerInfo, vote
 	if left >= need {
 		return ""
 	}
-	return fmt.Sprintf("would have %s and needs %d", cli.Plural(left, "caught-up replica"), need)
+	space := ""
+	if full > 0 {
+		space = " with free disk space"
+	}
+	return fmt.Sprintf("would have %s%s and needs %d", cli.Plural(left, "caught-up replica"), space, need)
 }

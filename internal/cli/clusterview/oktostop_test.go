@@ -31,6 +31,9 @@ func TestOKToStop(t *testing.T) {
 		"another did not answer":   {func(v *View) { v.Server("n3").Online = false }, "n2", false, false, "the meta group would have 1"},
 		"another is being rebuilt": {bucket(current("n2"), &api.PeerInfo{Name: "n3", Offline: true}, current("n3")), "n2", false, false, "bucket b"},
 		"itself is being rebuilt":  {bucket(&api.PeerInfo{Name: "n2", Offline: true}, current("n3"), &api.PeerInfo{Name: "n2"}), "n2", false, true, "[] []"},
+		"another is full":          {func(v *View) { v.Server("n3").DiskFull = true }, "n2", false, false, "1 caught-up replica with free disk space"},
+		"the leader is full":       {func(v *View) { v.Server("n1").DiskFull = true }, "n2", false, false, "bucket b"},
+		"itself is full":           {func(v *View) { v.Server("n2").DiskFull = true }, "n2", false, true, "[] []"},
 		"two replicas":             {func(v *View) { v.Groups[0].Replicas = 2; bucket(current("n2"))(v) }, "n2", false, false, "bucket b"},
 		"no leader":                {func(v *View) { v.Groups[0].Leader = "" }, "n2", false, false, "bucket b has no leader"},
 		"no meta leader":           {func(v *View) { v.Meta.Leader = "" }, "n2", false, false, "the meta group has no leader"},
@@ -64,6 +67,18 @@ func TestProblemsOfHealing(t *testing.T) {
 		change(v)
 		if got := v.Problems(Expectations{}); len(got) != 1 || !strings.Contains(got[0].Text, want) {
 			t.Errorf("want one problem with %q, got %v", want, got)
+		}
+	}
+}
+
+func TestFullDisksAreCriticalWhenPutsAreRefused(t *testing.T) {
+	for full, want := range map[string]int{"n1": Warning, "n1 n2": Critical, "n3": Critical} { // n3 has a sole replica.
+		v := sampleView()
+		for _, name := range strings.Fields(full) {
+			v.Server(name).DiskFull = true
+		}
+		if got := v.Problems(Expectations{}); WorstLevel(got) != want {
+			t.Errorf("%s full: %v", full, got)
 		}
 	}
 }

@@ -96,8 +96,19 @@ func (v *View) Problems(want Expectations) []Problem {
 	if want.Servers > 0 && online != want.Servers {
 		add(Warning, "%s online, expected %d", cli.Plural(online, "server"), want.Servers)
 	}
+	var blocked []*Group
 	for _, g := range v.Groups {
 		v.checkGroup(g, want, add)
+		if v.blockedByFullDisks(g) {
+			blocked = append(blocked, g)
+		}
+	}
+	if len(blocked) > 0 {
+		what := blocked[0].name().String()
+		if len(blocked) > 1 {
+			what += fmt.Sprintf(" and %d more", len(blocked)-1)
+		}
+		add(Critical, "%s cannot accept puts, because no quorum of replicas has free disk space", what)
 	}
 	for _, account := range slices.Sorted(maps.Keys(v.Unconfigured)) {
 		for _, stream := range v.Unconfigured[account] {

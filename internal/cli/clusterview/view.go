@@ -150,6 +150,23 @@ func (v *View) online(g *Group) (online, quorum int) {
 	return online, max(len(members), g.Replicas)/2 + 1
 }
 
+func (v *View) diskFull(name string) bool {
+	s := v.Server(name)
+	return s != nil && s.DiskFull
+}
+
+// blockedByFullDisks reports whether a group has a quorum online, but not on servers that have space for a put.
+func (v *View) blockedByFullDisks(g *Group) bool {
+	online, quorum := v.online(g)
+	writable := online
+	for _, s := range v.Servers {
+		if s.DiskFull && !s.Removed && g.on(s.Name) {
+			writable--
+		}
+	}
+	return g.Lost == "" && online >= quorum && writable < quorum
+}
+
 // outsider reports whether a server is known not to be in the meta group, for example because it was removed and is
 // still running.
 func (v *View) outsider(s *Server) bool {
