@@ -19,22 +19,23 @@ func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		done(nil, false, refused)
 		return
 	}
-	servers, err := c.placer.Place(cfg, full.ids())
-	if s := c.Stream(account, cfg.Name); err != nil && s != nil {
-		// It exists, so nothing will be placed, unless it is deleted meanwhile.
-		servers, err = placer.SameServers(s.Assignment(), cfg)
-	}
-	if err != nil {
-		done(nil, false, full.explain(err))
-		return
-	}
-	command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers, Seed: incarnationSeed(c.Peers)})
-	c.change(account, command, func(s *Stream, r *meta.Result, err error) {
-		created := r != nil && r.Created
-		if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.IsUp(id) }); created && i >= 0 {
-			c.opts.Logger.Warn("Created a degraded stream: a replica is on an offline server", "account", account, "stream", cfg.Name, "server", c.PeerName(servers[i]))
+	c.place(account, cfg, full.ids(), func(servers []uint64, err error) {
+		if s := c.Stream(account, cfg.Name); err != nil && s != nil {
+			// It exists, so nothing will be placed, unless it is deleted meanwhile.
+			servers, err = placer.SameServers(s.Assignment(), cfg)
 		}
-		done(s, created, err)
+		if err != nil {
+			done(nil, false, full.explain(err))
+			return
+		}
+		command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers, Seed: incarnationSeed(c.Peers)})
+		c.change(account, command, func(s *Stream, r *meta.Result, err error) {
+			created := r != nil && r.Created
+			if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.IsUp(id) }); created && i >= 0 {
+				c.opts.Logger.Warn("Created a degraded stream: a replica is on an offline server", "account", account, "stream", cfg.Name, "server", c.PeerName(servers[i]))
+			}
+			done(s, created, err)
+		})
 	})
 }
 

@@ -25,6 +25,10 @@ const (
 
 const quorumLossHelp = `see "A bucket has lost its quorum" in docs/recovery.md`
 
+// minorityHelp replaces all other advice on a server that cannot know whether the unreachable servers are gone.
+const minorityHelp = "This server reaches no majority of the cluster, so the others may be serving without it; " +
+	"check their state and the connections to them"
+
 // quorumDiagnoser determines why streams have no leader. It runs on the reconciler's goroutine.
 type quorumDiagnoser struct {
 	host    *host.Host
@@ -89,8 +93,7 @@ func (d *quorumDiagnoser) diagnose(s *Stream, v *survey) (why, text string) {
 	if silent := d.unreachable(s); len(silent) > 0 {
 		why = "no leader, and these servers with a replica do not answer: " + strings.Join(silent, ", ")
 		if !d.peers.ReachesMajority() {
-			return why + " (minority)", why + ". This server reaches no majority of the cluster, so the others may be serving without it; " +
-				"check their state and the connections to them" + d.peers.ConnectionErrors()
+			return why + " (minority)", why + ". " + minorityHelp + d.peers.ConnectionErrors()
 		}
 		return why, fmt.Sprintf("%s. Start them (if their data is gone, %s)%s", why, quorumLossHelp, d.peers.ConnectionErrors())
 	}

@@ -123,8 +123,11 @@ func (w *strandedWatch) explain(s *Stream, unreachable []string) {
 		s.leaderless.Store(nil)
 		return
 	}
-	text := "no leader, and these servers, which may still hold the stream in memory, do not answer: " + strings.Join(unreachable, ", ") +
-		`. Start them, or remove them with "cleat cluster remove"; if that leaves no quorum, the stream is reset to empty`
+	advice := `Start them, or remove them with "cleat cluster remove"; if that leaves no quorum, the stream is reset to empty`
+	if !w.peers.ReachesMajority() {
+		advice = minorityHelp
+	}
+	text := "no leader, and these servers, which may still hold the stream in memory, do not answer: " + strings.Join(unreachable, ", ") + ". " + advice
 	if was := s.leaderless.Swap(&text); was == nil || *was != text {
 		s.logger().Error("Stream has no leader", "error", text)
 	}
