@@ -46,7 +46,7 @@ func (c *trio) fallBehind(i int, name, subject string) {
 	}
 }
 
-// keepEntriesOfReplica is what package replica leaves in a log.
+// keepEntriesOfReplica is the LogKept of a trio.
 const keepEntriesOfReplica = 1024
 
 // The power is cut at many places while a replica takes in a state: the server finds the old state or the

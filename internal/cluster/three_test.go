@@ -153,7 +153,7 @@ func (c *trio) leaderOf(name string) (server int) {
 
 func (c *trio) start(i int) {
 	c.t.Helper()
-	o := Options{FS: c.fs[i], Name: fmt.Sprint("n", i), Route: c.route(c.routes[i], c.routes...)}
+	o := Options{FS: c.fs[i], Name: fmt.Sprint("n", i), LogKept: keepEntriesOfReplica, Route: c.route(c.routes[i], c.routes...)}
 	if c.more != nil {
 		c.more(&o)
 	}

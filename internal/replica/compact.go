@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -11,11 +12,10 @@ import (
 )
 
 const (
-	// keepEntries is how many log entries are retained behind the machine's durable position for lagging members, unless
-	// Config.LogKept says otherwise. Fewer are retained if they pin the shared log; see retention.stale.
+	// keepEntries is how many log entries are retained behind the machine's durable position even if no member is known
+	// to need them, unless Config.LogKept says otherwise. Fewer are retained if they pin the shared log; see retention.stale.
 	keepEntries = 1024
-	// laggardShare multiplies the number of entries that are retained for an active member that still needs them. A
-	// member that is further behind, or unreachable, gets a snapshot.
+	// laggardShare multiplies that number for a member that is catching up, whose entries are retained even if stale.
 	laggardShare = 4
 	// staleSuffixBytes bounds the stale entries that are retained; see retention.stale.
 	staleSuffixBytes = 1 << 20
@@ -23,9 +23,9 @@ const (
 
 // retention decides which applied log entries to keep because other members may still need them.
 //
-// A limit on the number of entries does not bound disk usage, so stale entries (see wal.Log.Stale) are dropped even if
-// a member needs them. The exception is a member that is catching up, which would otherwise need one snapshot after
-// another. Its entries are kept until the shared log runs short of space (see wal.Log.Crowded).
+// Entries that a lagging or absent member needs are kept until they are stale (see wal.Log.Stale), which is a bound in
+// bytes for all groups together. A member that is catching up may keep some stale entries too, because it would
+// otherwise need one snapshot after another. Both end when the shared log runs short of space (see wal.Log.Crowded).
 type retention struct {
 	r       *Replica
 	kept    map[uint64]uint64 // for each member that is receiving a snapshot, the index after which it needs the log
@@ -134,7 +134,8 @@ func (k *retention) unneeded(durable, keep uint64) uint64 {
 	upTo := max(stale, durable-min(durable, keep))
 	least := upTo - min(upTo, laggardShare*k.logKept())
 	matched := make(map[uint64]uint64)
-	for _, m := range k.r.listMembers() {
+	members := k.r.listMembers()
+	for _, m := range members {
 		matched[m.ID] = m.Match
 		was, known := k.matched[m.ID]
 		advancing := known && m.Match > was || planted.LogPinned.On()
@@ -147,6 +148,9 @@ func (k *retention) unneeded(durable, keep uint64) uint64 {
 		}
 	}
 	k.matched = matched
+	if !crowded && k.r.cfg.LogKept == 0 {
+		upTo = min(upTo, max(k.replicated(members), stale))
+	}
 	for _, index := range k.kept { // order: the least counts
 		if crowded {
 			index = max(index, stale)
@@ -154,6 +158,26 @@ func (k *retention) unneeded(durable, keep uint64) uint64 {
 		upTo = min(upTo, index)
 	}
 	return upTo
+}
+
+// replicated returns the index up to which no member, present or absent, can use this log to catch up. members is empty
+// on a follower.
+func (k *retention) replicated(members []Member) uint64 {
+	r := k.r
+	// A follower may be the leader by the time an absent voter returns, and does not know where that voter's log ends.
+	absent := func(id uint64) bool { return id != r.cfg.ID && !r.quiescence.isLive(id) }
+	if len(members) == 0 && r.cfg.Home != nil && slices.ContainsFunc(r.conf.GetVoters(), absent) {
+		return 0
+	}
+	first, _ := r.log.bounds.Range()
+	index := uint64(math.MaxUint64)
+	for _, m := range members {
+		// Match is 0 until a member answers this leader. One that is behind the log's start needs a snapshot anyway.
+		if m.Match+1 >= first || m.Match == 0 && !m.Learner {
+			index = min(index, m.Match)
+		}
+	}
+	return index
 }
 
 // KeepLog has the log entries from now on kept for a member that is about to be sent the state, until

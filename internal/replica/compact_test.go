@@ -14,6 +14,7 @@ func TestCompactLeavesWhatMembersNeed(t *testing.T) {
 	b := newBench(t, vfs.NewMem())
 	m := b.genesis(7, 1, 2, 3)
 	r := b.open(7, 1, m, 99)
+	r.cfg.LogKept = keepEntries
 	b.elect(r)
 	term := r.Status().Term
 	var silent uint64 // the member that is not heard of
@@ -106,4 +107,53 @@ func TestCompactBoundsBytesForStuckFollower(t *testing.T) {
 	if st, _ := b.log.State(7); st.Last-st.First > 20*perSegment {
 		t.Errorf("the log keeps %d of %d entries", st.Last-st.First, entries)
 	}
+}
+
+func TestCompactKeepsLogForAbsentMember(t *testing.T) {
+	b := newBench(t, vfs.NewMem())
+	r := b.open(7, 1, b.genesis(7, 1, 2, 3), 99)
+	r.cfg.Home = func(member uint64) uint64 { return member }
+	const last = 10 * keepEntries
+	check := func(when string, want uint64) {
+		t.Helper()
+		if got := r.retention.unneeded(last, keepEntries); got != want {
+			t.Errorf("%s: the log is truncated up to %d, want %d", when, got, want)
+		}
+	}
+	b.shard.alive(2)
+	b.shard.alive(3)
+	check("follower, all servers live", last-keepEntries)
+	b.shard.lost(3)
+	check("follower, one server absent", 0)
+
+	b.elect(r)
+	ack := func(member, index uint64) {
+		resp := message(pb.MsgAppResp, member, 1, r.Status().Term)
+		resp.Index = &index
+		b.shard.Receive(r, resp)
+		b.shard.Turn(true)
+	}
+	proposal := message(pb.MsgProp, 1, 1, 0)
+	for range last - r.applied {
+		proposal.Entries = append(proposal.Entries, &pb.Entry{})
+	}
+	r.step(proposal)
+	b.until("applied", func() bool {
+		st, _ := b.log.State(7)
+		ack(2, st.Last)
+		return r.applied == last
+	})
+	check("new leader, no answer from the member", 0)
+	ack(3, 20)
+	for range 2 * activeTicks {
+		ack(2, last)
+	}
+	check("member absent", 20)
+	ack(3, 30)
+	check("member catching up", 30)
+	for range 2 * activeTicks {
+		ack(2, last)
+	}
+	r.retention.compactTo(31)
+	check("member behind the start of the log", last-keepEntries)
 }

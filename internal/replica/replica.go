@@ -76,7 +76,8 @@ type Config struct {
 	// Clock gives the time that commands are stamped with, by that of the wall clock. It is called on the owner's goroutine. Nil: that is it.
 	Clock func(wall int64) int64
 
-	// LogKept is how many log entries stay for members that are late, see compact.go; 0: keepEntries.
+	// LogKept, if not 0, bounds the log that is kept for other members in entries instead of bytes, so that a test
+	// needs few writes to cause a snapshot. See compact.go.
 	LogKept uint64
 
 	// DiskRestored says that the disk was restored from a snapshot, so the member may have forgotten votes and

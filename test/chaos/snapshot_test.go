@@ -28,10 +28,10 @@ var sentState = regexp.MustCompile(`Sent snapshot account=\S+ stream=KV_\S+ serv
 func TestChaosSnapshotResume(t *testing.T) {
 	f := newFleet(t, true)
 	f.servers[2].Kill()
-	for range 1500 { // More log entries than stay for those who are a little late.
-		f.untilServed(0)
+	var last uint64
+	for written := 0; written < 320; written += *stateMiB { // The log keeps up to 256 MiB for an absent server.
+		last = f.fill(*stateMiB << 20)
 	}
-	last := f.fill(*stateMiB << 20)
 	for end := time.Now().Add(time.Minute); !f.compacted(0, 1); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the logs are not compacted")
