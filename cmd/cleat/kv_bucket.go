@@ -46,6 +46,7 @@ type bucketFlags struct {
 	lifetime     lifetimeFlags
 	retain       retainFlags
 	leaseReads   leaseReadsFlag
+	compactAfter compactAfterFlag
 }
 
 func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
@@ -54,6 +55,7 @@ func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
 	b.lifetime.addFlags(fs)
 	b.retain.addFlags(fs)
 	b.leaseReads.addFlag(fs)
+	b.compactAfter.addFlag(fs)
 	fs.StringVar(&b.description, "description", "", "a description for the bucket")
 	fs.IntVar(&b.history, "history", 1, "how many historic values to keep per key, 1 to 64")
 	fs.Var(cli.NewDuration(&b.ttl, 0), "ttl", "how long values are kept before they expire")
@@ -129,6 +131,7 @@ func (b *bucketFlags) config(bucket string) jetstream.KeyValueConfig {
 	cfg.Metadata = b.audit.apply(cfg.Metadata)
 	cfg.Metadata = b.retain.apply(cfg.Metadata, nil)
 	b.leaseReads.apply(cfg.Metadata)
+	b.compactAfter.apply(cfg.Metadata)
 	switch b.storage {
 	case "memory", "m":
 		cfg.Storage = jetstream.MemoryStorage
@@ -248,6 +251,7 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 		{"ttl", is.MaxAge.String(), want.TTL.String()},
 		{"marker-ttl", is.SubjectDeleteMarkerTTL.String(), cmp.Or(want.LimitMarkerTTL, is.SubjectDeleteMarkerTTL).String()},
 		{"retain", cmp.Or(is.Metadata[api.MetadataRetain], "0"), cmp.Or(wanted.Metadata[api.MetadataRetain], "0")},
+		{"compact-after", cmp.Or(is.Metadata[api.MetadataCompactAfter], "0"), cmp.Or(wanted.Metadata[api.MetadataCompactAfter], "0")},
 		{"replicas", fmt.Sprint(is.Replicas), fmt.Sprint(max(1, want.Replicas))},
 		{"max-value-size", fmt.Sprint(is.MaxMsgSize), fmt.Sprint(noLimit(int64(want.MaxValueSize)))},
 		{"max-bucket-size", fmt.Sprint(is.MaxBytes), fmt.Sprint(noLimit(want.MaxBytes))},
@@ -356,6 +360,7 @@ func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstrea
 	cfg.Metadata = b.audit.apply(cfg.Metadata)
 	cfg.Metadata = b.retain.apply(cfg.Metadata, is.Metadata)
 	b.leaseReads.apply(cfg.Metadata)
+	b.compactAfter.apply(cfg.Metadata)
 	change("republish-destination", func() { cfg.RePublish = &b.republish })
 	keys := kv.Subject(bucket, ">")
 	if b.noMirror && cfg.Mirror != nil {
@@ -393,46 +398,4 @@ func (r *clientRun) deleteBucket(ctx context.Context, bucket string, force bool)
 		return r.out.Object(deletedRecord{bucket, true})
 	}
 	return nil
-}
-
-func (k *kvCommand) compactCommand() *cobra.Command {
-	var force bool
-	cmd := &cobra.Command{
-		Use:               "compact <bucket>",
-		Short:             "Reclaim space used by deleted keys",
-		Long:              "Reclaims the space of deleted keys. Delete markers younger than 30 minutes are kept, so that disconnected watchers still see them.",
-		Args:              cli.Args("<bucket>"),
-		ValidArgsFunction: k.completeBucket,
-		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			return r.compact(ctx, args[0], force)
-		}),
-	}
-	cmd.Flags().BoolVarP(&force, "force", "f", false, "act without confirmation")
-	return cmd
-}
-
-func (r *clientRun) compact(ctx context.Context, bucket string, force bool) error {
-	kv, err := r.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return kvclient.Explain(err, bucket, "")
-	}
-	before, err := streamInfo(ctx, kv)
-	if err != nil {
-		return err
-	}
-	question := fmt.Sprintf("Purge all historic values and audit trails for deleted keys in bucket %s?", bucket)
-	if err := r.confirm(ctx, force, question, "Skipping delete"); err != nil {
-		return err
-	}
-	if err := kv.PurgeDeletes(ctx); err != nil {
-		return kvclient.Explain(err, bucket, "")
-	}
-	if !r.out.Structured() {
-		return nil
-	}
-	after, err := streamInfo(ctx, kv)
-	if err != nil {
-		return err
-	}
-	return r.out.Object(compactRecord{bucket, before.State.Msgs, after.State.Msgs})
 }

@@ -24,8 +24,10 @@ const (
 )
 
 // Retain returns the length of the retention window, or 0 if there is none or the setting is invalid.
-func (c *StreamConfig) Retain() time.Duration {
-	text := c.Metadata[MetadataRetain]
+func (c *StreamConfig) Retain() time.Duration { return parseAge(c.Metadata[MetadataRetain]) }
+
+// parseAge parses a setting such as "24h" or "7d". It returns 0 if the text is invalid or out of range.
+func parseAge(text string) time.Duration {
 	if text == "" {
 		return 0
 	}

@@ -63,6 +63,7 @@ func (c StreamConfig) Normalize(pedantic bool) (StreamConfig, *Error) {
 		(*StreamConfig).normalizeKeepTTL,
 		(*StreamConfig).normalizeMarkers,
 		(*StreamConfig).checkRetain,
+		(*StreamConfig).checkCompactAfter,
 		(*StreamConfig).checkMirror,
 		(*StreamConfig).checkSources,
 		(*StreamConfig).checkExternal,

@@ -83,6 +83,7 @@ func (l *loader) bucketRule(v value) BucketRule {
 			}
 			rule.Settings[api.MetadataRetainBytes] = strconv.FormatInt(n, 10)
 		},
+		"compact_after": duration(api.MetadataCompactAfter),
 		"ephemeral": func(v value) {
 			var filters []string
 			l.strs(&filters)(v)

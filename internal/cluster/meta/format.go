@@ -102,12 +102,15 @@ var Protections = []Protection{
 	{FormatBareMembers, "rollback of values that are close to the size limit, which is refused until then"},
 	{FormatSettings, "bucket settings that a concurrent update cannot undo"},
 	{FormatRestore, "fencing tokens that keep increasing when a mirror is promoted"},
+	{FormatCompaction, "compaction of delete markers by the server, which buckets cannot enable yet"},
 }
 
 // FormatOf returns the format that a stream with this configuration requires.
 func FormatOf(cfg *api.StreamConfig) int {
 	elsewhere := func(o *api.StreamSource) bool { return !o.Here() }
 	switch {
+	case cfg.CompactAfter() > 0:
+		return FormatCompaction
 	case cfg.LeaseReads():
 		return FormatReadLeases
 	case cfg.Retain() > 0:
