@@ -30,7 +30,7 @@ servers and the streams of their own account.`,
   cleat cluster check --servers 3 || alert`,
 	})
 	k.addOutputFlag(cmd)
-	cmd.AddCommand(k.statusCommand(), k.peersCommand(), k.stepDownCommand(), k.removeCommand(), k.balanceCommand(), k.checkCommand(), k.okToStopCommand(), k.recoverCommand(), k.resolveCommand(), k.upgradeCommand())
+	cmd.AddCommand(k.statusCommand(), k.peersCommand(), k.stepDownCommand(), k.removeCommand(), k.balanceCommand(), k.checkCommand(), k.okToStopCommand(), k.recoverCommand(), k.newHistoryCommand(), k.resolveCommand(), k.upgradeCommand())
 	return cmd
 }
 

@@ -253,6 +253,9 @@ type StreamRestoreRequest struct {
 	Config StreamConfig `json:"config"`
 	State  StreamState  `json:"state"`
 	Part   *RestorePart `json:"cleat_part,omitempty"`
+
+	// ReplaceEmpty lets the restored stream take the place of one that has never been written to.
+	ReplaceEmpty bool `json:"cleat_replace_empty,omitempty"`
 }
 
 // RestorePart makes a stream of several backups, each with what came behind the one before. Between them the stream can be

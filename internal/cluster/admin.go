@@ -14,13 +14,22 @@ import (
 // CreateStream creates a stream, or finds the one that has this configuration already. done is
 // called once the stream serves; err may be an *api.Error (refused) or one of this package's.
 func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
+	c.createStream(account, cfg, l, 0, done)
+}
+
+// ReplaceStream is CreateStream, but atomically deletes old, which has the same name. It needs meta.FormatHistories.
+func (c *Cluster) ReplaceStream(old *Stream, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
+	c.createStream(old.Account(), cfg, l, old.Assignment().Group, done)
+}
+
+func (c *Cluster) createStream(account string, cfg *api.StreamConfig, l meta.Limits, replaces uint64, done func(*Stream, bool, error)) {
 	l, full, refused := c.reserve(account, cfg, l)
 	if refused != nil {
 		done(nil, false, refused)
 		return
 	}
 	c.place(account, cfg, full.ids(), func(servers []uint64, err error) {
-		if s := c.Stream(account, cfg.Name); err != nil && s != nil {
+		if s := c.Stream(account, cfg.Name); err != nil && s != nil && replaces == 0 {
 			// It exists, so nothing will be placed, unless it is deleted meanwhile.
 			servers, err = placer.SameServers(s.Assignment(), cfg)
 		}
@@ -28,7 +37,8 @@ func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Lim
 			done(nil, false, full.explain(err))
 			return
 		}
-		command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers, Seed: incarnationSeed(c.Peers)})
+		command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers,
+			Seed: incarnationSeed(c.Peers), Replaces: replaces})
 		c.change(account, command, func(s *Stream, r *meta.Result, err error) {
 			created := r != nil && r.Created
 			if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.IsUp(id) }); created && i >= 0 {

@@ -35,6 +35,7 @@ type Cluster struct {
 	router       *forward.Router
 	stores       *stores
 	restoredDisk *restoredDisk
+	lossMarks    lossMarks
 	witness      *membership.Witness
 	dirWatch     *host.DirWatch
 	full         *fullDisks

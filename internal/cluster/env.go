@@ -32,6 +32,7 @@ func (e env) LeaderChanged(r *replica.Replica) {
 	g.since.Set(time.Now())
 	if g.stream != nil {
 		g.stream.configure() // Must precede the queued writes, which would be refused without a configuration.
+		g.stream.beginHistory()
 	}
 	g.route.LeaderChanged()
 	if g.stream != nil {

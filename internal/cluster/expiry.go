@@ -156,6 +156,10 @@ func (s *Stream) startRead(read replica.Read) {
 		read.Done(ErrNoReplica)
 		return
 	}
+	if b := s.branch.Load(); b.holdsBack() {
+		s.readAfterBranch(b, read)
+		return
+	}
 	if subject.HasWildcard(read.Key) {
 		read.Key = ""
 	}

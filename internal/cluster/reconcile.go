@@ -34,6 +34,7 @@ func (rc *reconciler) reconcileLoop() {
 			rc.deleteRemoved()
 			rc.quarantineOrphans()
 			rc.c.restoredDisk.updateRecovery()
+			rc.c.lossMarks.tick(rc.c.registry, rc.caughtUp.Load())
 			continue
 		case answer := <-rc.c.repairer.answers:
 			rc.c.repairer.handleAnswer(answer)
@@ -115,6 +116,7 @@ func (rc *reconciler) addStream(a *meta.Stream) error {
 	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.ShardOf(&s.tenant.shards, wal.GroupID(a.Group), env{rc.c}), s)
 	s.route.SetBudget(&s.tenant.streams)
 	s.assign.Store(a)
+	rc.c.lossMarks.arm(s)
 	err := rc.openLocal(s)
 	// Before the replica runs: what subscribes to the stream's subjects must not miss its start. And before the stream can be found here:
 	// a client that has found it must be able to reach it. Also without a replica: clients of this server reach the stream through others.

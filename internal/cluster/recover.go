@@ -348,7 +348,7 @@ func (r *recovery) forceAll() error {
 func (r *recovery) forceStreams() error {
 	for _, s := range r.kept {
 		l := s.local.Load()
-		u, err := replica.ForceSingle(r.c.Log, s.id, l.id, l.machine, l.machine.ApplyConf)
+		u, err := replica.ForceSingle(r.c.Log, s.id, l.id, l.machine, r.branchAt(s, l.machine))
 		if err != nil {
 			return fmt.Errorf("stream %s > %s: %w", s.key.Account, s.key.Name, err)
 		}
@@ -361,6 +361,9 @@ func (r *recovery) forceStreams() error {
 // count reports the contents of a stream whose log has been replayed.
 func (r *recovery) count(s *Stream, l *local) {
 	st := l.engine.State()
+	if h := l.machine.History(); h != nil {
+		st.LastSeq = h.Branch // Report the last write, not the revisions that were skipped after it.
+	}
 	for i := range r.report.Streams {
 		if f := &r.report.Streams[i]; f.Account == s.key.Account && f.Stream == s.key.Name {
 			if f.Messages, f.LastSeq = st.Msgs, st.LastSeq; st.LastTime != 0 {

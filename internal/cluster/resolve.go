@@ -8,8 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
 	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/losses"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -41,6 +43,7 @@ type Conflict struct {
 	Decision Decision `json:"decision,omitempty"`
 
 	record string
+	group  uint64
 }
 
 // Decision is an operator's verdict on a Conflict. The zero value leaves the replica stopped.
@@ -78,6 +81,12 @@ func Resolve(o Options, decide func([]*Conflict) error) (err error) {
 		return errors.New("a majority continues without this replica, so it can only be discarded; to save its data first, recover a copy of the directory")
 	}
 	for _, conflict := range all {
+		// The writes of a discarded replica are lost too, but a majority that has outvoted it keeps its history.
+		if conflict.Decision != "" && conflict.Stream != "" && conflict.Kind != consistency.Outvoted {
+			if err = losses.Record(o.FS, o.Dir, losses.Mark{Cause: api.CauseResolve, Inexact: true}, conflict.group); err != nil {
+				return err
+			}
+		}
 		if err = conflict.recordDecision(c.Records); err != nil {
 			return fmt.Errorf("record the decision: %w", err)
 		}
@@ -130,7 +139,7 @@ func (r *recovery) conflicts() (all []*Conflict) {
 			continue
 		}
 		c := add(name, len(a.Replicas))
-		c.Account, c.Stream = a.Account, a.Config.Name
+		c.Account, c.Stream, c.group = a.Account, a.Config.Name, a.Group
 		if err := r.readContents(a, c); err != nil {
 			c.Unreadable = err.Error()
 		}

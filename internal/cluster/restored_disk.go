@@ -8,7 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/losses"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/planted"
@@ -33,12 +35,12 @@ type restoredDisk struct {
 	stopping bool                     // the restored disk was detected while replicas were running
 }
 
-// open loads the timeline file, which records the server's starts so that a restored disk can be detected. It runs
-// after the log is opened and before anything is written to the log.
+// open loads the marks of known losses, and the timeline file, which records the server's starts so that a restored disk
+// can be detected. It runs after the log is opened and before anything is written to the log.
 func (rd *restoredDisk) open(id host.Identity) (err error) {
 	c := rd.c
-	if !c.Clustered() {
-		return nil
+	if err = c.lossMarks.open(c.Host); err != nil || !c.Clustered() {
+		return err
 	}
 	rd.mu.Lock()
 	defer rd.mu.Unlock()
@@ -173,6 +175,9 @@ func (rd *restoredDisk) record(cause error, p host.Progress) error {
 	r := &host.Restore{Cause: cause.Error(), Detected: c.Clock.Latest(), Member: c.Identity().Member}
 	if c.opts.TrustLocalData {
 		r = nil
+	}
+	if err := c.lossMarks.addAll(losses.Mark{Cause: api.CauseDiskSnapshot, IfSole: true}); err != nil {
+		return err
 	}
 	rd.recorded = false
 	return rd.replace(rd.timeline.WithRestore(r, p))

@@ -72,7 +72,7 @@ func (g routed) Servers() (all []uint64) {
 
 func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error {
 	r := g.rep.Load()
-	if r == nil || g.stream != nil && (g.stream.unconfigured() || !g.c.Clock.Settled()) {
+	if r == nil || g.stream != nil && (g.stream.unconfigured() || g.stream.HistoryDue() || !g.c.Clock.Settled()) {
 		return replica.ErrNotLeader
 	}
 	reserved, err := g.reserve(r, &p)

@@ -27,6 +27,7 @@ type Stream struct {
 	local atomic.Pointer[local]
 
 	admission admission
+	branch    atomic.Pointer[dueBranch] // nil unless the local replica is marked; see lossMarks
 
 	// maint is held during background work on the engine.
 	maint sync.Mutex

@@ -153,12 +153,14 @@ func (c streamCall) describe(cs *cluster.Stream) *api.StreamInfo {
 		Domain:    c.svc.opts.Domain,
 		TimeStamp: time.Unix(0, cs.LogTime()).UTC(), // Clients compare it with the times of messages.
 	}
-	if m := cs.Machine(); m != nil {
-		info.State = m.State()
-	}
+	consumers := 0
 	if h := c.svc.of(cs); h != nil {
-		info.State.Consumers = h.consumers.Len()
+		consumers = h.consumers.Len()
 		h.copies.Describe(info)
 	}
+	if m := cs.Machine(); m != nil {
+		describeState(m, info)
+	}
+	info.State.Consumers = consumers
 	return info
 }

@@ -57,6 +57,9 @@ func (c *call) streamRestore() {
 	if err == nil {
 		err = streamCall{c}.mayConfigure(&cfg)
 	}
+	if err == nil && req.ReplaceEmpty && req.Part != nil {
+		err = api.ErrBadRequest
+	}
 	if err == nil && cfg.Mirror != nil {
 		err = api.ErrRestore.With("a mirror cannot be restored; create it again, and it will resync from its origin")
 	}
@@ -91,6 +94,10 @@ func (c *call) streamRestore() {
 		}
 		end()
 	}
+	if req.ReplaceEmpty {
+		c.replaceEmpty(&cfg, begin)
+		return
+	}
 	if req.Part == nil {
 		c.svc.cluster.CreateStream(account, cfg.ForRestore(), c.streamLimits(&cfg), begin)
 		return
@@ -121,6 +128,7 @@ type restore struct {
 	nameless  int    // messages left out, since no client could read them
 	buf       []byte
 	consumers []*backup.Consumer
+	lineage   api.Lineage
 
 	mu struct {
 		sync.Mutex
@@ -136,6 +144,7 @@ type restore struct {
 type budgeted struct {
 	backup.Visitor
 	backup.Budget
+	backup.LineageVisitor
 }
 
 // piece is a part of the archive; the last one is empty.
@@ -189,7 +198,7 @@ func (r *restore) run(end func()) {
 	in, out := io.Pipe()
 	read := make(chan error, 1)
 	go func() {
-		err := c.containError(func() error { return backup.Read(in, r.cs.Name(), budgeted{r, r.budget}) })
+		err := c.containError(func() error { return backup.Read(in, r.cs.Name(), budgeted{r, r.budget, r}) })
 		in.CloseWithError(err) // Who writes on hears of it.
 		read <- err
 	}()
@@ -280,6 +289,9 @@ func (r *restore) complete() error {
 		if err := r.propose(skip); err != nil {
 			return err
 		}
+	}
+	if err := r.recordLineage(); err != nil {
+		return err
 	}
 	if r.nameless > 0 {
 		r.c.svc.log.Warn("Restore skipped messages whose subjects have empty tokens",
@@ -405,6 +417,9 @@ func (r *restore) Consumer(bc *backup.Consumer) error {
 	r.consumers = append(r.consumers, bc)
 	return nil
 }
+
+// Lineage implements backup.LineageVisitor.
+func (r *restore) Lineage(l *api.Lineage) { r.lineage = *l }
 
 // Message implements backup.Visitor.
 func (r *restore) Message(m *storage.Message) error {

@@ -121,7 +121,7 @@ func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.Strea
 	begun := time.Now().UTC()
 	c.adviseBackup(cs.Name(), "SNAPSHOT_CREATE", "snapshot_create", &streamAdvisory{State: &state})
 	w.awaitSubscriber()
-	err := writeArchive(w, frozen, &state, consumers)
+	err := writeArchive(w, m, frozen, &state, consumers)
 	if err == nil && len(w.buf) > 0 {
 		err = w.send(c.request.NameChunks) // As on nats-server, the last chunk needs no confirmation.
 	}
@@ -171,9 +171,13 @@ func stateOfConsumer(acks *consumer.Acks) (s backup.ConsumerState) {
 	return s
 }
 
-func writeArchive(to *chunks, frozen storage.Frozen, state *api.StreamState, consumers []*backup.Consumer) error {
+func writeArchive(to *chunks, m *stream.Stream, frozen storage.Frozen, state *api.StreamState, consumers []*backup.Consumer) error {
 	at := state.LastTime.UnixNano()
-	w, err := backup.NewWriter(to, state, at)
+	lineage, err := m.Lineage(frozen)
+	if err != nil {
+		return err
+	}
+	w, err := backup.NewLineageWriter(to, state, lineage, at)
 	if err != nil {
 		return err
 	}

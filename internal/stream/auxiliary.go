@@ -45,6 +45,8 @@ func (s *Stream) AuxiliaryGrowth(p *Proposal, cfg *api.StreamConfig) (bytes int6
 		return leaseOverhead
 	case KindConsumer:
 		return s.consumerGrowth(body)
+	case KindFollow:
+		return s.followGrowth(body)
 	case KindTrial:
 		return 0
 	case KindCopied:

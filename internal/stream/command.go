@@ -81,6 +81,9 @@ type Configure struct {
 
 	// Jump is added to the revision when a mirror is promoted to an ordinary bucket. It needs meta.FormatRestore.
 	Jump uint64 `json:"jump,omitempty"`
+
+	// Branch is a history that begins with this configuration. It needs meta.FormatHistories, and replaces Jump.
+	Branch *Branch `json:"branch,omitempty"`
 }
 
 // Result is what applying one command gave.

@@ -43,6 +43,7 @@ type Stream struct {
 	deadline  atomic.Int64  // see NextDeadline; 0 if there is none
 	written   atomic.Uint64 // see WrittenBytes
 	logTime   atomic.Pointer[LogTime]
+	lineage   atomic.Pointer[lineage]
 	window    atomic.Pointer[changelog.Window] // nil: there is no retention window
 	consumers consumer.Registry
 	schedules schedules
@@ -130,6 +131,11 @@ func (s *Stream) load() (err error) {
 		return err
 	}
 	s.logTime.Store(logTime)
+	lineage, err := loadLineage(s.engine)
+	if err != nil {
+		return err
+	}
+	s.lineage.Store(lineage)
 	if err := s.consumers.Load(s.engine); err != nil {
 		return err
 	}
@@ -191,7 +197,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 		defer s.mu.Unlock()
 	}
 	defer tx.Discard() // After a panic the engine must still close; see replica.PanicError.
-	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load()}
+	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load(), lineage: s.lineage.Load(), term: at.Term}
 	a.setRetention(s.window.Load())
 	if a.retainer == nil && a.set != nil && a.set.retainFor > 0 {
 		a.configureRetention() // An offline repair of this sole replica has discarded a corrupt window.
@@ -233,6 +239,9 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	s.deadline.Store(retentionDeadline(deadline, window, a.set))
 	if a.logTime != s.logTime.Load() {
 		s.logTime.Store(a.logTime)
+	}
+	if a.lineage != s.lineage.Load() {
+		s.lineage.Store(a.lineage)
 	}
 	for _, c := range a.planned {
 		s.schedules.set(c)
@@ -297,9 +306,11 @@ type apply struct {
 	s     *Stream
 	tx    storage.Tx
 	stamp int64
+	term  uint64
 	set   *settings // current within the change; nil before the first configuration
 
 	logTime  *LogTime  // current within the change
+	lineage  *lineage  // current within the change
 	retainer *retainer // tx, if the stream has a retention window
 
 	ahead   ahead      // of the batch in progress
@@ -315,6 +326,10 @@ type apply struct {
 func (a *apply) execute(command []byte, r *Result) error {
 	if len(command) == 0 {
 		return errCommand
+	}
+	if a.refusedAsRetired(command) {
+		r.Err = api.ErrUnavailable
+		return nil
 	}
 	kind, body := Kind(command[0]), command[1:]
 	a.s.observers.changes.single = kind == KindPublish
@@ -380,6 +395,8 @@ func (a *apply) execute(command []byte, r *Result) error {
 		return err
 	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
 		return a.leaseCommand(kind, body, r)
+	case KindBranch, KindRetire, KindFollow:
+		return a.historyCommand(kind, body, r)
 	case KindLogTime:
 		return a.recordLogTime(body)
 	case KindCompare:

@@ -7,6 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/losses"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -138,6 +140,10 @@ func lostOfLog(e *Engine, g *Group) string {
 func (r *Repair) Discard(fs vfs.FS, root string) error {
 	if !r.Can {
 		return fmt.Errorf("%s cannot be repaired: %s", r.Replica, r.Advice)
+	}
+	inexact := len(r.engine.Lost) > 0 || r.engine.rebuilt != nil && !r.engine.rebuilt.Exact
+	if err := losses.Record(fs, root, losses.Mark{Cause: api.CauseRepair, Inexact: inexact}, groupOf(r.Replica)); err != nil {
+		return err
 	}
 	if len(r.engine.Damage) > 0 {
 		if err := r.replaceEngine(fs, root); err != nil {

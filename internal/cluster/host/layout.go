@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/internal/cluster/losses"
 )
 
 // Entries of a data directory, besides the identity files. See docs/dev/data-files.md.
@@ -58,7 +60,7 @@ func Owns(name string) bool {
 	}
 	switch strings.TrimSuffix(name, ".new") {
 	case IdentityFile, GenesisFile, CopiesDir, "watchers", RecoveryMark, WALDir, WALOld, MetaDir, StreamsDir, RocksDir, DamagedDir, SnapshotDir,
-		RemovedMark, timelineFile, SeenFile, "repair", "lock":
+		RemovedMark, timelineFile, SeenFile, losses.File, "repair", "lock":
 		return true
 	}
 	return false

@@ -44,6 +44,8 @@ type CreateStream struct {
 	Servers []uint64 `json:"servers"`
 	// Seed is random, and makes the id of the stream's group random. It needs FormatIncarnations.
 	Seed uint64 `json:"seed,omitempty"`
+	// Replaces is the group of a stream of the same name that is deleted if this one is created. It needs FormatHistories.
+	Replaces uint64 `json:"replaces,omitempty"`
 }
 
 // UpdateStream replaces the configuration of a stream.

@@ -123,7 +123,7 @@ func (x *index) checkAccount(account string, was *Stream, c *api.StreamConfig, r
 	}
 	streams, reserved := all.total(old, c.Storage, weight)
 	joins := old == nil || weight(max(1, old.Replicas)) == 0
-	grows := joins || c.MaxBytes > 0 && times(big.NewInt(c.MaxBytes), weight(replicas)).Cmp(times(big.NewInt(old.MaxBytes), weight(max(1, old.Replicas)))) > 0
+	grows := joins || old.Storage != c.Storage || c.MaxBytes > 0 && times(big.NewInt(c.MaxBytes), weight(replicas)).Cmp(times(big.NewInt(old.MaxBytes), weight(max(1, old.Replicas)))) > 0
 	switch {
 	case joins && r.Streams > 0 && streams >= r.Streams:
 		return api.ErrMaximumStreamsLimit
@@ -161,8 +161,8 @@ func (x *index) checkServer(server uint64, was *Stream, c *api.StreamConfig, r *
 	all := x.servers[server]
 	_, reserved := all.total(old, c.Storage, func(int) int { return 1 })
 	replicated, _ := all.total(old, c.Storage, func(n int) int { return min(n-1, 1) })
-	switch {
-	case old == nil && r.Server == 0, c.MaxBytes > 0 && (old == nil || c.MaxBytes > old.MaxBytes) && exceeds(r.Server, reserved, c.MaxBytes, 1):
+	switch fresh := old == nil || old.Storage != c.Storage; { // See CreateStream.Replaces.
+	case fresh && r.Server == 0, c.MaxBytes > 0 && (fresh || c.MaxBytes > old.MaxBytes) && exceeds(r.Server, reserved, c.MaxBytes, 1):
 		return ErrNoSpace(c.Storage)
 	case r.HAAssets > 0 && c.Replicas > 1 && (old == nil || old.Replicas <= 1) && replicated >= r.HAAssets:
 		return api.ErrInsufficientResources

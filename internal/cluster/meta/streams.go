@@ -11,7 +11,8 @@ import (
 // create makes a stream, or finds that it exists with the same configuration already.
 func (m *Machine) create(tx storage.Tx, c *CreateStream) *Result {
 	k := Key{c.Account, c.Config.Name}
-	if s := m.mu.streams[k]; s != nil {
+	old := m.mu.streams[k]
+	if s := old; s != nil && s.Group != c.Replaces {
 		if !api.ConfigEqual(&s.Config, &c.Config) {
 			return &Result{Err: api.ErrStreamNameExists}
 		}
@@ -24,9 +25,12 @@ func (m *Machine) create(tx storage.Tx, c *CreateStream) *Result {
 		return &Result{Err: err}
 	}
 	for _, server := range c.Servers {
-		if err := m.mu.index.checkServer(server, nil, &c.Config, c.Limits.Reserve); err != nil {
+		if err := m.mu.index.checkServer(server, old, &c.Config, c.Limits.Reserve); err != nil {
 			return &Result{Err: err}
 		}
+	}
+	if old != nil {
+		m.remove(tx, &DeleteStream{Account: k.Account, Name: k.Name})
 	}
 	s := &Stream{Account: c.Account, Group: m.newGroup(tx, c.Seed), Revision: 1, Created: m.time(), Config: c.Config}
 	for _, server := range c.Servers {

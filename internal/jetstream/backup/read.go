@@ -11,6 +11,7 @@ import (
 
 	"github.com/klauspost/compress/s2"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -39,6 +40,11 @@ type Visitor interface {
 	Message(m *storage.Message) error
 	// Removed says that a message given before was removed later.
 	Removed(seq uint64) error
+}
+
+// LineageVisitor is implemented by a Visitor that wants the stream's lineage, if the archive has one.
+type LineageVisitor interface {
+	Lineage(l *api.Lineage)
 }
 
 // Read reads a whole archive of the named stream. It stops at the first error of the visitor or of r, and returns that
@@ -155,6 +161,9 @@ func atEnd(in *bufio.Reader) error {
 }
 
 func readFile(in io.Reader, e entry, v Visitor, budget Budget) error {
+	if lv, ok := v.(LineageVisitor); ok && e.name == stateName && e.headerLen == 0 {
+		return readLineage(in, e.dataLen, lv, budget)
+	}
 	if !strings.HasPrefix(e.name, consumerPrefix) {
 		// The state of the stream, which follows from its messages, or an entry that a later version adds.
 		return discard(in, e.headerLen+e.dataLen)
@@ -171,6 +180,16 @@ func readFile(in io.Reader, e entry, v Visitor, budget Budget) error {
 		return damaged("%s: %v", e.name, err)
 	}
 	return v.Consumer(c)
+}
+
+// readLineage reads the stream's state. It ignores one that it cannot decode, because nothing else in it is needed.
+func readLineage(in io.Reader, size int, v LineageVisitor, budget Budget) error {
+	b, err := readConsumerFile(in, size, budget, jsonGrowth)
+	var x extension
+	if err == nil && json.Unmarshal(b, &x) == nil && x.Lineage != nil {
+		v.Lineage(x.Lineage)
+	}
+	return err
 }
 
 // entry is the start of an archive entry. Its header and data follow in the input.

@@ -48,11 +48,24 @@ type Writer struct {
 
 // NewWriter begins an archive of a stream in that state, at a time in Unix nanoseconds.
 func NewWriter(w io.Writer, state *api.StreamState, at int64) (*Writer, error) {
+	return NewLineageWriter(w, state, nil, at)
+}
+
+// extension is what this server adds to the state in an archive. Other readers ignore it.
+type extension struct {
+	Lineage *api.Lineage `json:"cleat_lineage,omitempty"`
+}
+
+// NewLineageWriter is NewWriter for a stream whose lineage is known.
+func NewLineageWriter(w io.Writer, state *api.StreamState, l *api.Lineage, at int64) (*Writer, error) {
 	a := &Writer{to: s2.NewWriter(w, s2.WriterConcurrency(1))}
 	if _, err := io.WriteString(a.to, magic); err != nil {
 		return nil, err
 	}
-	return a, a.json(stateName, state, at)
+	return a, a.json(stateName, struct {
+		*api.StreamState
+		extension
+	}{state, extension{l}}, at)
 }
 
 // Consumer adds a consumer.
