@@ -48,7 +48,7 @@ const policy = `
 	wal < replica;
 	sys/durable < cluster/repair < cluster;
 	stream, cluster/meta < cluster/consistency < cluster;
-	storage < stream/changelog;
+	storage/search < stream/changelog;
 	api, stream/changelog < stream/consumer;
 	stream/consumer, replica < stream;
 	stream, kv < cluster/quota < cluster;

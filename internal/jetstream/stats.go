@@ -7,7 +7,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
-	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
@@ -69,8 +68,9 @@ func (s *Service) followed(cs *cluster.Stream) (*hosted, *stream.Stream, []*cons
 func (s *Service) Followed(cs *cluster.Stream) (all []api.ConsumerInfo) {
 	h, m, entries := s.followed(cs)
 	for _, e := range entries {
-		var info *api.ConsumerInfo
-		if m.View(func(r storage.Reader) { info = m.Consumers().Info(r, cs.Name(), e, s.delivery.Now()) }) == nil {
+		held := m.Freeze()
+		info := m.Consumers().Info(held, cs.Name(), e, s.delivery.Now())
+		if held.Release(); m.Err() == nil {
 			info.Cluster = h.ClusterOf(true, e.Created)
 			info.NumPending = 0 // Only the leader reports it, because dashboards add it up over all servers.
 			all = append(all, *info)

@@ -71,7 +71,7 @@ func (s *Stream) Observe(o Observer, filters []string, create func(r storage.Rea
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if create != nil {
-		create(s.engine)
+		create(s.lockedReader())
 	}
 	if err := s.engine.Err(); err != nil {
 		return err
@@ -91,13 +91,19 @@ func (s *Stream) Unobserve(o Observer) {
 func (s *Stream) Observed() bool { return s.observers.count.Load() > 0 }
 
 // View runs fn while no change takes effect: what fn reads in several steps belongs together, and
-// observers are not called meanwhile. Several views run at the same time. fn must be short and
+// observers are not called meanwhile. Several views run at the same time. fn must be short (see LockedVisitsMax) and
 // must not call back into the Stream. With an error what fn has read is worthless.
 func (s *Stream) View(fn func(r storage.Reader)) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	fn(s.engine)
+	fn(s.lockedReader())
 	return s.engine.Err()
+}
+
+// NextSeq is NextOf without loading the message. It takes no lock.
+func (s *Stream) NextSeq(filters []string, from uint64) (seq uint64, ok bool, err error) {
+	seq, _, ok = s.engine.NextSeq(filters, from)
+	return seq, ok, s.engine.Err()
 }
 
 // Freeze holds on to the stream as it is now, or, called by what Observe or View runs, as that sees it. The

@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"errors"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -17,7 +18,7 @@ import (
 // Consumer runs one consumer on this server. It wraps the state machine with a lock, a scheduler task and
 // subscriptions, and observes the stream.
 //
-// The stream's lock is taken before the consumer's. Nothing is sent while either is held.
+// The lock order is busy, the stream's lock, mu. Nothing is sent while any of them is held.
 type Consumer struct {
 	task
 	set          *Set
@@ -31,6 +32,12 @@ type Consumer struct {
 	term       uint64 // the Raft term in which a replicated consumer started; it ends with that term
 
 	failed atomic.Bool // it has panicked; see contain
+
+	// See detach.go.
+	busy     sync.Mutex  // held while the state machine reads the stream
+	owed     atomic.Bool // a turn is due once busy is released
+	detached atomic.Bool // changes go to backlog; it changes only under the stream's lock
+	backlog  backlog
 
 	mu       sync.Mutex
 	machine  *consumer.Consumer
@@ -59,44 +66,53 @@ type Consumer struct {
 
 // Changed implements stream.Observer.
 func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
+	if c.detached.Load() {
+		c.backlog.events = append(c.backlog.events, events...)
+		return
+	}
 	wake := false
-	c.locked(func() {
-		for _, e := range events {
-			switch {
-			case e.Removed:
-				wake = c.machine.Removed(r, e.Seq, e.Subject) || wake
-			case e.Withdrawn:
-				c.machine.Withdrawn(e.Seq, e.PurgedBy)
-			default:
-				wake = c.machine.Stored(e.Seq) || wake
-			}
-		}
-		c.machine.Settle()
-		wake = wake || c.removals != nil
-	})
+	c.locked(func() { wake = c.notify(r, events) })
 	if wake && c.state.Load() != taskQueued {
 		c.set.wakeLater(c)
 	}
 }
 
+// notify passes the events of one change to the state machine, and reports whether it needs a turn. c.mu is held.
+func (c *Consumer) notify(r storage.Reader, events []stream.Event) (wake bool) {
+	for _, e := range events {
+		switch {
+		case e.Removed:
+			wake = c.machine.Removed(r, e.Seq, e.Subject) || wake
+		case e.Withdrawn:
+			c.machine.Withdrawn(e.Seq, e.PurgedBy)
+		default:
+			wake = c.machine.Stored(e.Seq) || wake
+		}
+	}
+	c.machine.Settle()
+	return wake || c.removals != nil
+}
+
 // FollowsPurges implements stream.PurgeObserver. It reports whether the consumer must be notified of purges. An
 // unreplicated consumer without acknowledgements, such as a KV watcher, has no ack floor for a purge to advance.
-func (c *Consumer) FollowsPurges() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.replicated || c.machine.Config().AckPolicy != api.AckNone
-}
+func (c *Consumer) FollowsPurges() bool { return c.replicated || c.acknowledged }
 
 // Purged implements stream.PurgeObserver.
 func (c *Consumer) Purged(r storage.Reader, filter string) {
+	if c.detached.Load() {
+		c.backlog.purges = append(c.backlog.purges, filter)
+		return
+	}
 	c.locked(func() { c.machine.Purged(r, filter) })
 	c.set.wakeLater(c)
 }
 
-// Replaced implements stream.Observer.
-func (c *Consumer) Replaced(r storage.Reader) {
-	c.locked(func() { c.machine.Recount(r) })
-	c.set.wakeLater(c)
+// Replaced implements stream.Observer. It leaves the recount to the consumer's next turn.
+func (c *Consumer) Replaced(storage.Reader) {
+	b := &c.backlog
+	*b = backlog{replaced: append(b.replaced, replacement{b.events, c.source.FreezeView()})}
+	c.detached.Store(true)
+	c.wake()
 }
 
 // release lets a held consumer deliver.
@@ -122,7 +138,7 @@ func (c *Consumer) run(w *worker) (again bool) {
 	t.Reset(now)
 	t.Interest, t.Load = c.set.interest, c.set.load
 	w.consumer, w.result = c, turnResult{}
-	_ = c.source.View(w.view) // The turn reports read errors itself.
+	c.turn(w)
 	result := w.result
 	w.consumer, t.Reader = nil, nil
 	if result.askFlow {
@@ -137,6 +153,8 @@ func (c *Consumer) run(w *worker) (again bool) {
 	}
 	c.propose()
 	switch {
+	case errors.Is(t.Err, storage.ErrNotFound): // A message of the frozen view was erased during the turn.
+		result.deadline = now + int64(pauseMax)
 	case t.Err != nil:
 		c.set.svc.opts.Logger.Error("Consumer cannot read its stream",
 			"account", c.set.group.Account(), "stream", c.set.group.Name(), "consumer", c.name, "error", t.Err)
@@ -163,12 +181,16 @@ type turnResult struct {
 	deadline int64 // when the next turn is due at the latest
 }
 
-// step runs the consumer's state machine for one turn. The stream does not change while it runs.
-func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
+// step runs the consumer's state machine for one turn. If briefOnly is set and the turn could take long, it does
+// nothing and returns false.
+func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed || c.held || c.journal.broken || c.failed.Load() {
-		return d
+		return d, true
+	}
+	if briefOnly && !c.machine.Brief(t.Reader) {
+		return d, false
 	}
 	if c.acknowledged {
 		c.limitTracked()
@@ -187,7 +209,7 @@ func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 	if c.source.Err() == nil {
 		c.collect()
 	}
-	return d
+	return d, true
 }
 
 // send publishes the output of a turn.
@@ -300,7 +322,7 @@ func (c *Consumer) update(cfg *api.ConsumerConfig) {
 	if same {
 		return
 	}
-	err := c.source.Observe(c, consumer.Filters(cfg), func(r storage.Reader) {
+	err := c.frozen(true, consumer.Filters(cfg), func(r *stream.FrozenView) {
 		c.locked(func() {
 			c.machine.Update(r, *cfg)
 			c.chargeConfig()
@@ -313,7 +335,7 @@ func (c *Consumer) update(cfg *api.ConsumerConfig) {
 	closed := c.closed
 	c.mu.Unlock()
 	if closed {
-		c.source.Unobserve(c)
+		c.unobserve()
 		return
 	}
 	c.subscribe()
@@ -322,7 +344,7 @@ func (c *Consumer) update(cfg *api.ConsumerConfig) {
 
 // end closes the consumer. A non-empty status is sent to its open pull requests.
 func (c *Consumer) end(out *broker.Batch, status string) {
-	c.source.Unobserve(c)
+	c.unobserve()
 	c.mu.Lock()
 	if c.closed {
 		c.mu.Unlock()

@@ -6,7 +6,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
@@ -28,6 +27,8 @@ func (c *Consumer) Config() api.ConsumerConfig {
 // Info describes the consumer's current state. Its counts are invalid if Err is not nil.
 func (c *Consumer) Info() *api.ConsumerInfo {
 	where := c.set.host.ClusterOf(c.replicated, c.created)
+	c.makeCurrent()
+	defer c.unbusy()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := c.machine.Info(c.set.sched.clock.now())
@@ -51,7 +52,7 @@ func (c *Consumer) Pause(until *time.Time) {
 
 // Reset restarts the consumer at a sequence, or just above its ack floor if seq is 0.
 func (c *Consumer) Reset(seq uint64) (at uint64, err *api.Error) {
-	readErr := c.source.View(func(r storage.Reader) {
+	readErr := c.frozen(false, nil, func(r *stream.FrozenView) {
 		if !c.locked(func() {
 			if at, err = c.machine.ResetPoint(r, seq); err == nil && r.Err() == nil {
 				c.machine.Reset(r, at)

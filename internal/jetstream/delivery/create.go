@@ -52,7 +52,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	view := new(heldView)
 	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
 		if spec, refused = s.planStart(r, log, &cfg); refused == nil && consumer.HoldsFirst(&cfg) {
-			spec.First = source.Freeze()
+			spec.First = r.(*stream.FrozenView).Keep()
 			view.size, view.written = int64(source.StoredBytes()), int64(source.WrittenBytes())
 		}
 		return spec
@@ -73,8 +73,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	return info, nil
 }
 
-// beginLocal creates an unreplicated consumer. spec computes its start position, and the stream does not change while
-// spec runs.
+// beginLocal creates an unreplicated consumer. spec computes its start position on a *stream.FrozenView.
 func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Reader) consumer.Spec, cfg *api.ConsumerConfig) (*Consumer, *api.ConsumerInfo) {
 	c := &Consumer{set: s, source: source, name: cfg.Name, created: now, pushWatcher: cfg.DeliverSubject != "" && cfg.AckPolicy == api.AckNone}
 	c.puller.failsOver = cfg.DeliverSubject == "" && FailsOver(cfg)

@@ -72,6 +72,14 @@ func (c *Consumer) propose() {
 
 // proposed receives the outcome of proposing the consumer's progress to Raft. It runs on the shard goroutine.
 func (c *Consumer) proposed(result any, err error) {
+	if c.detached.Load() { // c.mu may be held for a long search.
+		c.set.sched.do(func(*worker) { c.settleJournal(result, err) })
+		return
+	}
+	c.settleJournal(result, err)
+}
+
+func (c *Consumer) settleJournal(result any, err error) {
 	if r, ok := result.(*stream.Result); err == nil && ok && r.Err != nil {
 		err = r.Err // The batch was superseded.
 	}

@@ -75,12 +75,14 @@ func (c *Consumer) pull(p consumer.Pull, out *broker.Batch) {
 // ask passes a pull request to the state machine.
 func (c *Consumer) ask(p consumer.Pull, out *broker.Batch) {
 	t := consumer.Turn{Now: c.set.sched.clock.now(), Interest: c.set.interest, MayHold: c.mayHold}
+	c.makeCurrent() // A "no messages" status must not miss a queued change.
 	c.locked(func() {
 		if !c.closed && c.source.Err() == nil { // After a read error it could wrongly report no messages.
 			c.machine.Ask(p, &t)
 			c.chargePulls(c.machine.PullMemory())
 		}
 	})
+	c.unbusy()
 	c.send(out, &t)
 	c.wake()
 }

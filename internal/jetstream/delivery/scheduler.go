@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/panics"
@@ -63,15 +64,16 @@ type worker struct {
 	view     func(storage.Reader)
 	consumer *Consumer
 	result   turnResult
+
+	inline bool               // it runs on a shard's goroutine, so it takes only brief turns
+	frozen *stream.FrozenView // with missed, the results of Consumer.detach for a turn that is not brief
+	missed backlog
 }
 
 func newWorker(s *scheduler) *worker {
 	w := &worker{sched: s}
 	w.turn.MsgsMax, w.turn.BytesMax = turnMsgsMax, turnBytesMax
-	w.view = func(r storage.Reader) {
-		w.turn.Reader = r
-		w.result = w.consumer.step(&w.turn)
-	}
+	w.view = func(r storage.Reader) { w.consumer.beginTurn(w, r) }
 	return w
 }
 
@@ -240,6 +242,7 @@ func (w *worker) do(r runner) (again bool) {
 // runNow runs idle tasks on the caller's goroutine and wakes the others.
 func (s *scheduler) runNow(list []runner) {
 	w := s.spare.Get().(*worker)
+	w.inline = true
 	var again []runner
 	for _, r := range list {
 		if t := r.base(); !t.state.CompareAndSwap(taskIdle, taskRunning) {

@@ -273,23 +273,29 @@ func (s *Set) expire(c *Consumer) {
 	s.sched.wakeAt(c, s.sched.clock.in(5*time.Second)) // Retry if the proposal fails.
 }
 
-// begin creates a consumer's state machine and adds the consumer to the set. The consumer starts to observe the stream
-// atomically with that creation, so it misses no change. begin returns false if the name is taken or the stream cannot
-// be read.
+// begin creates a consumer's state machine and adds the consumer to the set. create reads a *stream.FrozenView, and the
+// consumer observes the stream from that state on, so it misses no change. begin returns false if the name is taken or
+// the stream cannot be read.
 func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Reader) *consumer.Consumer) bool {
 	defer c.contain() // The stream's other consumers must still start.
 	if s.Get(c.name) != nil {
 		return false
 	}
 	c.acknowledged = cfg.AckPolicy != api.AckNone
-	if err := c.source.Observe(c, consumer.Filters(cfg), func(r storage.Reader) { c.machine = create(r) }); err != nil {
-		c.machine.Release()
+	c.held = true // Until it is added.
+	added := false
+	defer func() {
+		if !added {
+			if c.unobserve(); c.machine != nil {
+				c.machine.Release()
+			}
+		}
+	}()
+	if err := c.frozen(true, consumer.Filters(cfg), func(r *stream.FrozenView) { c.machine = create(r) }); err != nil {
 		s.svc.opts.Logger.Error("Failed to start consumer", "account", s.group.Account(), "stream", s.group.Name(), "consumer", c.name, "error", err)
 		return false
 	}
-	if !s.add(c) {
-		c.source.Unobserve(c)
-		c.machine.Release()
+	if added = s.add(c); !added {
 		return false
 	}
 	c.subscribe()

@@ -75,7 +75,7 @@ func (o localOrigin) next(filters []string, from uint64) (m storage.Message, ok 
 	if !o.keysOnly {
 		return o.NextOf(filters, from)
 	}
-	err = o.View(func(r storage.Reader) { m.Seq, _, ok = r.NextSeq(filters, from) })
+	m.Seq, ok, err = o.NextSeq(filters, from)
 	return m, ok, err
 }
 

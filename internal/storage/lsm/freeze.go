@@ -15,10 +15,10 @@ func (e *Engine) Freeze() storage.Frozen {
 	snapshot := e.db.NewSnapshot()
 	v.r = snapshot
 	f := &frozen{g: &generation{keyed: g.keyed, st: v.state(), users: g.users}}
-	f.db, f.name, f.snapshot = e.db, e.name, snapshot
+	f.db, f.name, f.snapshot, f.origin = e.db, e.name, snapshot, e
 	f.current.Store(f.g)
 	if err := v.close(); err != nil {
-		f.err.Store(&err)
+		f.fail(g, err)
 	}
 	return f
 }

@@ -35,6 +35,7 @@ type Engine struct {
 	onClose func()
 
 	snapshot    *pebble.Snapshot // what all reads see, if not the newest state: see frozen
+	origin      *Engine          // of a frozen: the engine that also gets its read errors
 	headersOnly bool             // see storage.HeaderReader; set only in a frozen
 
 	current atomic.Pointer[generation]
@@ -115,9 +116,18 @@ func (e *Engine) end(g *generation, v *view) error {
 	err := v.close()
 	g.users.release()
 	if err != nil {
-		e.err.CompareAndSwap(nil, &err)
+		e.fail(g, err)
 	}
 	return err
+}
+
+// fail records a read error. That of a frozen view also takes its engine out of service, unless a snapshot has replaced
+// the state since.
+func (e *Engine) fail(g *generation, err error) {
+	e.err.CompareAndSwap(nil, &err)
+	if o := e.origin; o != nil && o.current.Load().keyed == g.keyed {
+		o.err.CompareAndSwap(nil, &err)
+	}
 }
 
 // Err implements storage.Reader.

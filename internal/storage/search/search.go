@@ -129,6 +129,9 @@ func NextSeq(x Source, filters []string, from uint64) (uint64, string, bool) {
 	}
 }
 
+// shortTail is the number of messages up to which Count scans them without trying the subjects first.
+const shortTail = 4096
+
 // Count is that of storage.Reader.
 func Count(x Source, filters []string, from uint64, lastOnly bool) uint64 {
 	st := x.State()
@@ -138,11 +141,18 @@ func Count(x Source, filters []string, from uint64, lastOnly bool) uint64 {
 		}
 		return st.Msgs
 	}
-	if from > st.FirstSeq && x.Tail(from) < st.Subjects {
-		return countTail(x, newMatcher(filters), from, lastOnly)
+	// A tail that is shorter than the list of subjects is scanned, unless the filters match far fewer subjects still.
+	budget := st.Subjects
+	if tail := x.Tail(from); from > st.FirstSeq && tail < st.Subjects {
+		if budget = tail / messagesPerStep; budget < shortTail/messagesPerStep || MatchesAll(filters) {
+			return countTail(x, newMatcher(filters), from, lastOnly)
+		}
 	}
 	n := uint64(0)
-	for w := Walk(filters, "", x.SubjectCursor); w.Next(); {
+	for w := Walk(filters, "", x.SubjectCursor); w.Next(); budget-- {
+		if budget == 0 {
+			return countTail(x, newMatcher(filters), from, lastOnly)
+		}
 		switch s := w.State(); {
 		case s.Last < from:
 		case lastOnly:

@@ -2,7 +2,6 @@ package changelog
 
 import (
 	"errors"
-	"math"
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/storage"
@@ -139,98 +138,4 @@ func (a *Archive) seqAfter(t int64) uint64 {
 func (a *Archive) SeqAtTime(t int64) (seq uint64, inside bool) {
 	seq = a.seqAfter(max(t, 1) - 1)
 	return seq, a.Err() == nil && (t > a.Time || seq > a.Resume)
-}
-
-// selector returns a test for the records that a watcher with these filters receives. That includes expired
-// values, so that a resumed watcher gets the same changes as one that stayed connected.
-func selector(filters []string) func(*Record) bool {
-	set := subject.NewSet(filters)
-	return func(rec *Record) bool { return !rec.Is(Erased) && (len(filters) == 0 || set.Match(rec.Subject)) }
-}
-
-// Next is Log.Next for the archive and the engine.
-func (a *Archive) Next(filters []string, from uint64) (m storage.Message, inside bool) {
-	if from < a.Resume {
-		return m, false
-	}
-	stored, _, ok := a.r.NextSeq(filters, from)
-	selected := selector(filters)
-	a.records(from, func(rec *Record) bool {
-		if ok && rec.Seq > stored {
-			return false
-		}
-		if selected(rec) {
-			m = rec.Message
-		}
-		return m.Seq == 0
-	})
-	if m.Seq == 0 && ok {
-		m, _ = a.load(stored)
-	}
-	return m, a.Err() == nil
-}
-
-// countBytesMax bounds the bytes that Count reads after it has found the first change, because it holds the stream's
-// lock.
-const countBytesMax = 32 << 20
-
-// Count is like Log.Count, but reads the archive and the engine. After countBytesMax it overestimates: every remaining
-// revision that has left the engine counts as a match.
-func (a *Archive) Count(filters []string, from uint64) (n, first uint64, inside bool) {
-	if from < a.Resume {
-		return 0, 0, false
-	}
-	if n = a.r.Count(filters, from, false); n > 0 {
-		first, _, _ = a.r.NextSeq(filters, from)
-	}
-	selected := selector(filters)
-	add := func(rec *Record) bool {
-		if rec.Seq >= from && selected(rec) {
-			if n++; first == 0 || rec.Seq < first {
-				first = rec.Seq
-			}
-		}
-		return rec.Seq >= from
-	}
-	if keys, few := a.fewKeys(filters); few {
-		for _, subj := range keys {
-			a.history(subj, math.MaxUint64, add)
-		}
-	} else {
-		var read uint64
-		a.records(from, func(rec *Record) bool {
-			add(rec)
-			if read += rec.bytes(); read < countBytesMax || first == 0 || first > rec.Seq {
-				return true
-			}
-			n += a.r.State().LastSeq - rec.Seq - a.r.Count(nil, rec.Seq+1, false)
-			return false
-		})
-	}
-	return n, first, a.Err() == nil
-}
-
-// fewKeys lists the keys that match the filters if there are only a few, so that a watcher of rarely written keys does
-// not scan the whole retention window.
-func (a *Archive) fewKeys(filters []string) (keys []string, few bool) {
-	if len(filters) == 0 {
-		return nil, false
-	}
-	a.r.Subjects(filters, "", func(subj string, _ storage.SubjectState) bool {
-		keys = append(keys, subj)
-		return len(keys) <= chainsMax
-	})
-	seen := len(keys)
-	include, _ := subject.SplitFilters(filters) // The caller checks each record against all of them.
-	for _, filter := range include {
-		a.subjects(filter, "", func(subj string) bool {
-			if subject.Match(filter, subj) {
-				keys = append(keys, subj)
-			}
-			seen++
-			return seen <= chainsMax
-		})
-	}
-	slices.Sort(keys)
-	return slices.Compact(keys), seen <= chainsMax
 }

@@ -108,7 +108,7 @@ func (b *Budget) addOrphan(l *Log, c *chunk, subj string, seq uint64) {
 		l.orphans = make(map[string]uint64)
 	}
 	l.orphans[subj] = seq
-	l.orphanCount.Store(int64(len(l.orphans)))
+	l.orphansChanged()
 	c.orphans = append(c.orphans, subj)
 	b.charge(l, c, int64(orphanBytes+len(subj)))
 }
@@ -156,7 +156,7 @@ func (b *Budget) clearLocked(l *Log) {
 	}
 	l.chunks.Store(new([]*chunk))
 	l.orphans = nil
-	l.orphanCount.Store(0)
+	l.orphansChanged()
 	b.account(l, -l.bytes)
 }
 

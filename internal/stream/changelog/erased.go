@@ -28,7 +28,7 @@ func (l *Log) Erased(r storage.Reader, s *Selector, first, last uint64, fn func(
 			switch e := &c.entries[i]; {
 			case e.seq > last:
 				return
-			case !s.readable(e):
+			case !l.readable(s, e):
 				if !fn(storage.Message{Seq: e.seq, Time: e.time, Subject: c.subject(e)}) {
 					return
 				}

@@ -42,22 +42,25 @@ const (
 //
 // The stream's lock guards it: methods that modify the log run under the write lock, and the others under at least the
 // read lock. Eviction is the exception, because another stream's log can trigger it at any time. Eviction therefore
-// only replaces the list of chunks, atomically.
+// only replaces the list of chunks, atomically. See Freeze for reading without the lock.
 type Log struct {
 	budget *Budget
 	chunks atomic.Pointer[[]*chunk] // oldest first; never nil
+	live   *Log                     // of a frozen view: the log that it was taken from
 
 	last        uint64 // every revision up to this one was appended, or precedes the log
 	hole        uint64 // see Hole
 	tracksHoles atomic.Bool
 	gapFrom     uint64 // first revision that the latest Reset passed over
 	cut         uint64 // the window starts no earlier; see Remove
+	withdrawals uint32 // counts the withdrawn entries
 
 	// The entries of one key are linked from newest to oldest, starting at the key's newest revision in the engine. For
 	// a key that is no longer in the engine but whose delete marker is still in the log, orphans holds the start of
 	// that chain.
-	orphans     map[string]uint64 // guarded by budget.mu
-	orphanCount atomic.Int64
+	orphans       map[string]uint64 // guarded by budget.mu
+	orphanCount   atomic.Int64
+	orphanChanges atomic.Uint64 // shows a frozen view whether orphans is still valid for it
 
 	// See ShortUntilWatched; guarded by budget.mu.
 	name       Name
@@ -82,14 +85,14 @@ type chunk struct {
 // entry is one change. Its subject, header and value are adjacent in the chunk's data.
 type entry struct {
 	seq      uint64
-	prev     uint64 // previous revision of the key, 0 if there is none
-	purgedBy uint64 // revision of the purge marker that erased it, or 0
+	prev     uint64        // previous revision of the key, 0 if there is none
+	purgedBy atomic.Uint64 // revision of the purge marker that erased it, or 0
 	time     int64
 
 	offset, subjectLen, headerLen, dataLen uint32
 
+	withdrawn atomic.Uint32 // Log.withdrawals after its withdrawal, or 0
 	marker    bool
-	withdrawn bool
 	swept     bool // no value is readable at or before it in its chain
 }
 
@@ -129,8 +132,8 @@ func (l *Log) append(m *storage.Message, prev uint64, kind Kind, shared bool) {
 	l.noteHole(m.Seq)
 	l.last = m.Seq
 	if kind == Purge {
-		for _, e := l.entry(prev); e != nil && e.purgedBy == 0; _, e = l.entry(e.prev) {
-			e.purgedBy = m.Seq
+		for _, e := l.entry(prev); e != nil && e.purgedBy.Load() == 0; _, e = l.entry(e.prev) {
+			e.purgedBy.Store(m.Seq)
 		}
 	}
 }
@@ -183,7 +186,7 @@ func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 	case r.Oldest:
 		markers = l.sweep(r.Seq, r.Subject, report)
 	default:
-		e.withdraw(r.Subject, report) // The older revision in the engine is current again, so a marker goes too.
+		l.withdraw(e, r.Subject, report) // The older revision in the engine is current again, so a marker goes too.
 	}
 	if r.Only && markers {
 		l.budget.addOrphan(l, c, strings.Clone(r.Subject), r.Seq)
@@ -209,20 +212,21 @@ func (l *Log) sweep(seq uint64, subj string, report func(Withdrawal)) (markers b
 		if e.marker {
 			markers = true
 		} else {
-			e.withdraw(subj, report)
+			l.withdraw(e, subj, report)
 		}
 	}
 	return markers
 }
 
-func (e *entry) withdraw(subj string, report func(Withdrawal)) {
-	if e.withdrawn {
+func (l *Log) withdraw(e *entry, subj string, report func(Withdrawal)) {
+	if e.withdrawn.Load() != 0 {
 		return
 	}
-	e.withdrawn = true
+	l.withdrawals = max(l.withdrawals+1, 1)
+	e.withdrawn.Store(l.withdrawals)
 	w := Withdrawal{Seq: e.seq, Subject: subj}
 	if !e.marker {
-		w.PurgedBy = e.purgedBy
+		w.PurgedBy = e.purgedBy.Load()
 	}
 	report(w)
 }
@@ -320,7 +324,9 @@ func (l *Log) takeOrphan(subj string) uint64 {
 	l.budget.mu.Lock()
 	defer l.budget.mu.Unlock()
 	seq := l.orphans[subj]
-	l.deleteOrphan(subj)
+	if seq != 0 {
+		l.deleteOrphan(subj)
+	}
 	return seq
 }
 
@@ -329,5 +335,11 @@ func (l *Log) deleteOrphan(subj string) {
 	if delete(l.orphans, subj); len(l.orphans) == 0 {
 		l.orphans = nil // Drop the empty map, because a Go map never releases its memory.
 	}
+	l.orphansChanged()
+}
+
+// orphansChanged must follow each change of l.orphans. budget.mu is held.
+func (l *Log) orphansChanged() {
+	l.orphanChanges.Add(1)
 	l.orphanCount.Store(int64(len(l.orphans)))
 }

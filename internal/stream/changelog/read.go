@@ -1,6 +1,7 @@
 package changelog
 
 import (
+	"cmp"
 	"sort"
 
 	"github.com/cleatkv/cleat/internal/storage"
@@ -18,8 +19,16 @@ type Selector struct {
 // marker afterwards.
 func (s *Selector) SawPurged(purgedBy uint64) bool { return purgedBy == 0 || purgedBy >= s.Since }
 
-func (s *Selector) readable(e *entry) bool {
-	return !e.withdrawn && (e.marker || s.SawPurged(e.purgedBy))
+// Last returns the bucket's last revision that the log knows of.
+func (l *Log) Last() uint64 { return l.last }
+
+// Previous returns the revision that the key of revision seq had before it, or 0 if the key was absent. ok is false if
+// the log does not have seq.
+func (l *Log) Previous(seq uint64) (prev uint64, ok bool) {
+	if _, e := l.entry(seq); e != nil {
+		return e.prev, true
+	}
+	return 0, false
 }
 
 // Floor returns the first revision of the window. It can rise at any time.
@@ -49,7 +58,7 @@ func (l *Log) scan(s *Selector, from uint64, fn func(*chunk, *entry) bool) (insi
 	i := chunks[first].search(from)
 	for _, c := range chunks[first:] {
 		for ; i < len(c.entries); i++ {
-			if e := &c.entries[i]; s.readable(e) && (len(s.Filters) == 0 || filters.Match(c.subject(e))) && !fn(c, e) {
+			if e := &c.entries[i]; l.readable(s, e) && (len(s.Filters) == 0 || filters.Match(c.subject(e))) && !fn(c, e) {
 				return true
 			}
 		}
@@ -89,7 +98,7 @@ func (l *Log) Count(r storage.Reader, s *Selector, from uint64) (n, first uint64
 	}
 	for _, c := range chains {
 		for _, e := l.entry(c.seq); e != nil && e.seq >= from; _, e = l.entry(e.prev) {
-			if s.readable(e) {
+			if l.readable(s, e) {
 				add(e)
 			}
 		}
@@ -104,7 +113,13 @@ func (l *Log) chainsOf(r storage.Reader, filters []string, from uint64) (chains 
 	if from+chainsMax > l.last || len(filters) == 0 {
 		return nil, false
 	}
-	chains = l.orphansOf(filters)
+	live := cmp.Or(l.live, l)
+	if live.orphanCount.Load() > 4*chainsMax && (len(filters) > 1 || subject.HasWildcard(filters[0])) {
+		return nil, false // Searching them would hold the budget's lock, which the writes of all buckets need.
+	}
+	if chains = live.orphansOf(filters); live.orphanChanges.Load() != l.orphanChanges.Load() {
+		return nil, false
+	}
 	r.Subjects(filters, "", func(_ string, st storage.SubjectState) bool {
 		chains = append(chains, chain{seq: st.Last})
 		return len(chains) <= chainsMax

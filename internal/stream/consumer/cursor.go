@@ -113,6 +113,9 @@ func (c *Cursor) sparse(r storage.Reader) bool {
 		return false
 	}
 	st := r.State()
+	if st.Subjects > 2*briefSpan && st.LastSeq < c.next+2*briefSpan {
+		return false // A plan may visit every subject, which costs more than scanning the rest.
+	}
 	return c.pending < min(st.LastSeq+1-max(c.next, st.FirstSeq), st.Msgs)/sparseBy
 }
 

@@ -17,7 +17,7 @@ import (
 //	       engine: what is   change log: every
 //	       still stored      revision
 type feed struct {
-	log      *changelog.Log
+	log      *changelog.Log // read it through Log.At
 	selector changelog.Selector
 	next     uint64 // next revision to look at; may be stale while nothing is pending
 	pending  uint64 // selected changes at or above next
@@ -26,6 +26,7 @@ type feed struct {
 	// archive does not notify the feed of erased changes, so pending is then only an upper bound. seekArchive corrects
 	// it on reaching the last change.
 	archived bool
+	plan     changelog.Plan // the next changes in the archive
 
 	catchingUp bool   // the cursor stands in for the log, and no loss has been counted for it yet
 	skips      uint64 // times that the watcher may have missed changes
@@ -58,8 +59,8 @@ func (s *source) follow(r storage.Reader, w *FeedStart, start Cursor) {
 // countFeed recomputes the feed's pending count.
 func (s *source) countFeed(r storage.Reader) {
 	f := s.feed
-	n, first, inside := f.log.Count(r, &f.selector, f.next)
-	if f.archived = false; !inside {
+	n, first, inside := f.log.At(r).Count(r, &f.selector, f.next)
+	if f.archived, f.plan = false, (changelog.Plan{}); !inside {
 		if a := changelog.OpenArchive(r); a != nil {
 			n, first, inside = a.Count(f.selector.Filters, f.next)
 			f.archived = inside
@@ -79,7 +80,9 @@ func (f *feed) stored(seq uint64) {
 		return // The watcher starts beyond the end of the stream.
 	}
 	if f.pending == 0 {
-		f.next = seq
+		if f.next = seq; f.archived {
+			f.archived, f.plan = false, changelog.Plan{}
+		}
 	}
 	f.pending++
 }
@@ -101,13 +104,14 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 	if f == nil || f.pending == 0 {
 		return m, false
 	}
-	if f.archived && f.next >= f.log.Floor() {
+	log := f.log.At(r)
+	if f.archived && f.next >= log.Floor() {
 		s.countFeed(r)
 		if f.pending == 0 {
 			return m, false
 		}
 	}
-	m, inside := f.log.Next(&f.selector, f.next)
+	m, inside := log.Next(&f.selector, f.next)
 	if !inside {
 		if m, inside = f.seekArchive(r); inside {
 			return m, m.Seq != 0
@@ -126,15 +130,15 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 		return m, false
 	}
 	f.next = m.Seq
-	f.countHole()
+	f.countHole(log)
 	return m, true
 }
 
 // countHole records that the watcher may have skipped changes because the bucket is a mirror that missed some revisions
 // of its origin. The keys of those revisions are unknown, so any watcher may be affected. It need only be called when a
 // change is pending: if a watched key missed a revision, a newer change of that key always follows.
-func (f *feed) countHole() {
-	if hole := f.log.Hole(); hole >= f.holesFrom {
+func (f *feed) countHole(log *changelog.Log) {
+	if hole := log.Hole(); hole >= f.holesFrom {
 		catchingUp := f.catchingUp // A loss from the cursor's range is still to be counted.
 		f.skip(Gap{f.holesFrom, hole})
 		f.holesFrom, f.catchingUp = hole+1, catchingUp
@@ -148,7 +152,8 @@ func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
 	if a == nil {
 		return m, false
 	}
-	if m, inside = a.Next(f.selector.Filters, f.next); !inside {
+	m, more, inside := f.plan.Next(a, f.selector.Filters, f.next)
+	if !inside {
 		return storage.Message{}, false
 	}
 	if m.Seq == 0 {
@@ -157,7 +162,7 @@ func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
 	}
 	// Keep pending above zero, because clients treat a pending count of zero as the end of the initial values.
 	f.next, f.pending, f.archived = m.Seq, max(f.pending, 2), true
-	if following, ok := a.Next(f.selector.Filters, m.Seq+1); ok && following.Seq == 0 {
+	if !more {
 		f.pending = 1
 	}
 	return m, true
@@ -173,7 +178,7 @@ func (s *source) leaveWindow(r storage.Reader, lost bool) {
 	}
 	s.cursor.end = end
 	s.cursor.Recount(r)
-	f.next, f.pending, f.catchingUp = end, 0, true
+	f.next, f.pending, f.catchingUp, f.archived = end, 0, true, false
 	if lost {
 		s.lose()
 	}
@@ -247,7 +252,7 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 	case api.DeliverByStartTime:
 		at := api.Nanos(*cfg.OptStartTime)
 		if log != nil {
-			if seq, inside := log.SeqAtTime(at); inside {
+			if seq, inside := log.At(r).SeqAtTime(at); inside {
 				return seq
 			}
 		}
@@ -277,7 +282,7 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) FeedStart {
 	end := r.State().LastSeq + 1
 	w := FeedStart{Log: log, From: end}
-	if log != nil {
+	if log = log.At(r); log != nil {
 		w.From = max(from, log.Floor())
 		if a := changelog.OpenArchive(r); a != nil {
 			w.From = min(w.From, max(from, a.Resume))

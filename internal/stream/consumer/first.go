@@ -86,7 +86,7 @@ func (s *source) replaced(r storage.Reader) {
 		return
 	}
 	if f.pending == 0 {
-		f.next = max(f.next, f.log.GapFrom())
+		f.next = max(f.next, f.log.At(r).GapFrom())
 	}
 	if a := changelog.OpenArchive(r); a != nil && f.next >= a.Resume {
 		before := s.cursor.pending

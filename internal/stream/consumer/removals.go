@@ -40,9 +40,11 @@ func (l *RemovalLog) Append(r api.Removal) {
 // RemovalFeed tracks which removals have been reported to a consumer that asked for api.RemovalEvents.
 type RemovalFeed struct {
 	log     *RemovalLog
-	next    uint64 // the position in log of the next removal to report
-	after   uint64 // removals up to this sequence precede the consumer's start, and are not reported
-	scanned uint64 // erased revisions up to this one have been reported
+	next    uint64        // the position in log of the next removal to report
+	new     []api.Removal // a copy of the log from next on; see Collect
+	end     uint64        // the position after new
+	after   uint64        // removals up to this sequence precede the consumer's start, and are not reported
+	scanned uint64        // erased revisions up to this one have been reported
 }
 
 // NewRemovalFeed returns the feed for a new consumer, or nil if it does not ask for one.
@@ -60,6 +62,13 @@ func NewRemovalFeed(log *RemovalLog, spec *Spec) *RemovalFeed {
 	return &RemovalFeed{log: log, after: after, scanned: after}
 }
 
+// Collect copies the removals for the next call of Report. The caller holds the stream's lock, in the state that the
+// turn will read.
+func (f *RemovalFeed) Collect() {
+	l := f.log
+	f.new, f.end = slices.Clone(l.entries[max(f.next, l.dropped)-l.dropped:]), l.dropped+uint64(len(l.entries))
+}
+
 // Report inserts the new removal events before the messages of the turn t that c has just run, so that the client
 // learns why a revision is missing before it receives the next one.
 func (f *RemovalFeed) Report(c *Consumer, t *Turn) {
@@ -75,13 +84,12 @@ func (f *RemovalFeed) Report(c *Consumer, t *Turn) {
 	for erased := range slices.Chunk(f.erased(c, t.Reader), erasedPerEvent) {
 		send(api.RemovalEvents{Erased: erased})
 	}
-	l := f.log
-	for _, r := range l.entries[max(f.next, l.dropped)-l.dropped:] {
+	for _, r := range f.new {
 		if r.After >= f.after {
 			send(api.RemovalEvents{Removals: []api.Removal{r}})
 		}
 	}
-	f.next = l.dropped + uint64(len(l.entries))
+	f.next, f.new = f.end, nil
 	t.Out = slices.Insert(t.Out, 0, out...)
 }
 
@@ -94,7 +102,7 @@ func (f *RemovalFeed) erased(c *Consumer, r storage.Reader) (all []api.Erased) {
 	if c.source.feed == nil || passed <= f.scanned {
 		return nil
 	}
-	c.source.feed.log.Erased(r, &c.source.feed.selector, f.scanned+1, passed, func(m storage.Message) bool {
+	c.source.feed.log.At(r).Erased(r, &c.source.feed.selector, f.scanned+1, passed, func(m storage.Message) bool {
 		all = append(all, api.Erased{Seq: m.Seq, Time: m.Time, Subject: m.Subject})
 		return len(all) < erasedPerTurn
 	})
