@@ -33,9 +33,9 @@ type s3Target struct {
 	patience       time.Duration
 	encryption     encrypt.ServerSide // nil: the bucket's default
 
-	host    string
-	options minio.Options
-	client  atomic.Pointer[minio.Client]
+	endpoint s3Endpoint
+	options  minio.Options
+	client   atomic.Pointer[minio.Client]
 }
 
 // do runs a request. If S3 answers that the bucket is in another region than the configured one, do switches to that
@@ -55,7 +55,7 @@ func (t *s3Target) do(request func(*minio.Client) error) error {
 func (t *s3Target) connect(region string) error {
 	options := t.options
 	options.Region = region
-	client, err := minio.New(t.host, &options)
+	client, err := t.endpoint.client(t.bucket, options)
 	if err == nil {
 		t.client.Store(client)
 	}

@@ -47,15 +47,16 @@ func openS3(location string, o TargetOptions) (Target, error) {
 		return nil, &cli.Error{Code: cli.ExitAuth, Err: fmt.Errorf("cannot load the AWS configuration: %w", err)}
 	}
 	set := s3SettingsOf(&cfg)
-	endpoint := &url.URL{Scheme: "https", Host: "s3.amazonaws.com"}
+	secure := true
+	t.endpoint = s3Endpoint{fips: set.fips, dualStack: set.dualStack}
 	if custom := cmp.Or(o.Endpoint, set.endpoint); custom != "" {
 		u, err := url.Parse(custom)
 		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" {
 			return nil, cli.Usagef("invalid S3 endpoint: use http://HOST:PORT or https://HOST:PORT")
 		}
-		endpoint, t.name = u, t.name+" at "+u.Host
+		t.endpoint.explicit, t.name, secure = u, t.name+" at "+u.Host, u.Scheme == "https"
 	}
-	transport, err := s3Transport(endpoint.Scheme == "https", set.caBundle)
+	transport, err := s3Transport(secure, set.caBundle)
 	if err != nil {
 		return nil, err
 	}
@@ -63,13 +64,20 @@ func openS3(location string, o TargetOptions) (Target, error) {
 	if o.Unsigned {
 		creds = credentials.NewStaticV4("", "", "")
 	}
-	t.host = endpoint.Host
-	t.options = minio.Options{Creds: creds, Secure: endpoint.Scheme == "https", Transport: transport, MaxRetries: s3Attempts, Region: set.region}
+	t.options = minio.Options{Creds: creds, Secure: secure, Transport: transport, MaxRetries: s3Attempts, Region: set.region}
+	if t.options.BucketLookup, err = addressingStyle(set.profile); err != nil {
+		return nil, err
+	}
 	return t, t.connect(set.region)
 }
 
 // s3Settings are empty where neither the environment nor the profile has a value.
-type s3Settings struct{ region, endpoint, caBundle string }
+type s3Settings struct {
+	profile, region, endpoint, caBundle string
+
+	fips      bool
+	dualStack aws.DualStackEndpointState
+}
 
 func s3SettingsOf(cfg *aws.Config) s3Settings {
 	var env config.EnvConfig
@@ -83,6 +91,8 @@ func s3SettingsOf(cfg *aws.Config) s3Settings {
 		}
 	}
 	set := s3Settings{region: cmp.Or(env.Region, profile.Region), caBundle: cmp.Or(env.CustomCABundle, profile.CustomCABundle)}
+	set.profile, set.dualStack = env.SharedConfigProfile, cmp.Or(env.UseDualStackEndpoint, profile.UseDualStackEndpoint)
+	set.fips = cmp.Or(env.UseFIPSEndpoint, profile.UseFIPSEndpoint) == aws.FIPSEndpointStateEnabled
 	if ignore := cmp.Or(env.IgnoreConfiguredEndpoints, profile.IgnoreConfiguredEndpoints); ignore == nil || !*ignore {
 		service, _, _ := profile.GetServiceBaseEndpoint(context.Background(), "S3") // It only looks up a map.
 		set.endpoint = cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), env.BaseEndpoint, service, profile.BaseEndpoint)
