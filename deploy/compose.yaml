@@ -1,6 +1,7 @@
 # Three servers on one machine. Load the release image with "docker load -i cleat-VERSION-image.tar", then run
 # "docker compose up" in this directory. Clients connect to localhost:4222, 4223 or 4224.
-# The cluster tolerates the loss of one container, but not of the machine.
+# The cluster tolerates the loss of one container, but not of the machine. It has no users, so its ports are
+# published only on loopback.
 x-server: &server
   image: cleat:latest
   restart: unless-stopped
@@ -11,17 +12,17 @@ services:
   n1:
     <<: *server
     environment: { NAME: n1 }
-    ports: ["4222:4222", "8222:8222"]
+    ports: ["127.0.0.1:4222:4222", "127.0.0.1:8222:8222"]
     volumes: ["n1:/data"]
   n2:
     <<: *server
     environment: { NAME: n2 }
-    ports: ["4223:4222"]
+    ports: ["127.0.0.1:4223:4222"]
     volumes: ["n2:/data"]
   n3:
     <<: *server
     environment: { NAME: n3 }
-    ports: ["4224:4222"]
+    ports: ["127.0.0.1:4224:4222"]
     volumes: ["n3:/data"]
 
 volumes: { n1: {}, n2: {}, n3: {} }
@@ -33,6 +34,7 @@ configs:
       listen: "0.0.0.0:4222"
       http: "0.0.0.0:8222"
       jetstream { store_dir: "/data" }
+      kv { min_replicas: 3 }
       cluster {
         name: compose
         listen: "0.0.0.0:6222"

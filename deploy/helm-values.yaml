@@ -8,6 +8,10 @@ container:
   image:
     repository: cleat
     tag: latest
+  # The server keeps within its memory limit; see docs/sizing.md. A CPU limit would delay heartbeats, so there is none.
+  resources:
+    requests: { cpu: "1", memory: 2Gi }
+    limits: { memory: 2Gi }
 
 config:
   cluster:
@@ -20,11 +24,18 @@ config:
         size: 10Gi
 
 podTemplate:
-  # Restart the pods when the configuration changes. A server rejects a reload that changes its routes, as scaling does.
+  # Restart the pods when the configuration changes, because a reload cannot apply every setting.
   configChecksumAnnotation: true
-  # The server runs as an unprivileged user, which must own the volume.
   merge:
     spec:
+      # Two pods on one node would lose the quorum together.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/component: nats }
+      # The server runs as an unprivileged user, which must own the volume.
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532

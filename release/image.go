@@ -3,6 +3,7 @@ package main
 import (
 	"archive/tar"
 	"bytes"
+	"encoding/pem"
 	"io"
 	"os"
 	"path/filepath"
@@ -15,13 +16,14 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"github.com/google/go-containerregistry/pkg/v1/types"
 	"github.com/google/go-containerregistry/pkg/v1/validate"
+	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
 // containerUser is the unprivileged user that runs the server in a container.
 const containerUser = 65532
 
-// image builds one OCI archive with an image for each platform. An image contains only the program, which is also
-// linked as nats-server, because NATS charts and compose files run that name.
+// image builds one OCI archive with an image for each platform. An image contains root certificates and the program,
+// which is also linked as nats-server, because NATS charts and compose files run that name.
 func (r *release) image(platforms []platform, licences []byte) error {
 	index := mutate.IndexMediaType(empty.Index, types.OCIImageIndex)
 	for _, p := range platforms {
@@ -118,12 +120,13 @@ func (r *release) root(p platform, licences []byte) ([]byte, error) {
 			_, err = t.Write(data)
 		}
 	}
-	for _, dir := range []string{"etc/", "usr/", "usr/bin/", "usr/share/"} {
+	for _, dir := range []string{"etc/", "etc/ssl/", "etc/ssl/certs/", "usr/", "usr/bin/", "usr/share/"} {
 		add(tar.Header{Typeflag: tar.TypeDir, Name: dir, Mode: 0o755}, nil)
 	}
 	add(tar.Header{Typeflag: tar.TypeDir, Name: "data/", Mode: 0o750, Uid: containerUser, Gid: containerUser}, nil)
 	add(tar.Header{Typeflag: tar.TypeDir, Name: "tmp/", Mode: 0o1777}, nil)
 	add(tar.Header{Name: "etc/passwd", Mode: 0o644}, []byte("root:x:0:0::/:/nologin\ncleat:x:65532:65532::/data:/nologin\n"))
+	add(tar.Header{Name: "etc/ssl/certs/ca-certificates.crt", Mode: 0o644}, rootCertificates())
 	add(tar.Header{Name: "usr/bin/cleat", Mode: 0o755}, program)
 	add(tar.Header{Typeflag: tar.TypeSymlink, Name: "usr/bin/nats-server", Linkname: "cleat", Mode: 0o777}, nil)
 	add(tar.Header{Name: "usr/share/LICENSES.txt", Mode: 0o644}, licences)
@@ -131,6 +134,18 @@ func (r *release) root(p platform, licences []byte) ([]byte, error) {
 		err = t.Close() // Close also writes the archive's trailer.
 	}
 	return out.Bytes(), err
+}
+
+// rootCertificates returns Mozilla's trusted roots, which a backup needs to reach S3. It omits those with constraints,
+// because a PEM file cannot express them.
+func rootCertificates() []byte {
+	all := []byte("# The root certificates of Mozilla's NSS, under the Mozilla Public License 2.0.\n")
+	for root := range bundle.Roots() {
+		if root.Constraint == nil {
+			all = append(all, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})...)
+		}
+	}
+	return all
 }
 
 // tarLayout packs a layout on disk into the one file that "docker load" and "podman load" read.

@@ -28,6 +28,11 @@ func TestImage(t *testing.T) {
 			t.Fatal(err)
 		}
 		made[i] = string(data)
+		root, err := r.root(p, nil)
+		_, certificates, _ := strings.Cut(string(root), "etc/ssl/certs/ca-certificates.crt")
+		if n := strings.Count(certificates, "BEGIN CERTIFICATE"); err != nil || n < 50 {
+			t.Errorf("the image has %d root certificates: %v", n, err)
+		}
 	}
 	for _, tag := range []string{"cleat:1.2.3", "cleat:latest"} {
 		if !strings.Contains(made[0], tag) {

@@ -5,8 +5,8 @@ if ! getent passwd cleat >/dev/null; then
 fi
 install -d -o cleat -g cleat -m 0750 /var/lib/cleat
 # The configuration may hold passwords.
-chown root:cleat /etc/cleat/cleat.conf
+chgrp cleat /etc/cleat/cleat.conf
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
-  systemctl try-restart cleat # Restart a running server after an upgrade, but do not start a stopped one.
+  systemctl try-restart cleat cleat-backup # Replace the running programs, but start none that is stopped.
 fi
