@@ -1,0 +1,157 @@
+package setup
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+)
+
+// The entries of a cluster's directory, besides one subdirectory for each host.
+const (
+	stateFile        = ".cleat-init"
+	authorityFile    = "ca.pem"
+	authorityKeyFile = "ca-key.pem"
+	usersFile        = "users.conf"
+	backupFile       = "backup.env"
+	passwordsDir     = "passwords"
+	contextsDir      = "contexts"
+	prometheusDir    = "prometheus"
+)
+
+var ownNames = []string{authorityFile, authorityKeyFile, usersFile, backupFile, passwordsDir, contextsDir, prometheusDir}
+
+const secret, public, executable fs.FileMode = 0o600, 0o644, 0o755
+
+// state is what one run leaves for the next.
+type state struct {
+	Cluster
+	Hashes  map[string]string `json:"password_hashes"` // kept because hashing again would change the salt
+	Digests map[string]string `json:"digests"`         // of each derived file as it was generated
+}
+
+// directory collects changes to a cluster's directory until commit. File names are relative, with slashes.
+type directory struct {
+	root      string
+	state     state
+	pending   []change
+	conflicts []string // edited files whose generated version has changed too
+	err       error    // the first failure; it prevents the commit
+}
+
+type change struct {
+	name   string
+	mode   fs.FileMode
+	data   []byte
+	source string // the derived file whose digest this change sets, or ""
+}
+
+func openDirectory(dir string) (*directory, error) {
+	root, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	if info, err := os.Stat(root); dir == "" || err == nil && !info.IsDir() {
+		return nil, fmt.Errorf("%q is not a directory", dir)
+	}
+	d := &directory{root: root, state: state{Hashes: make(map[string]string), Digests: make(map[string]string)}}
+	if text, ok := d.read(stateFile); ok {
+		if err := json.Unmarshal(text, &d.state); err != nil {
+			return nil, fmt.Errorf("%s is corrupt; restore it from a copy of the directory: %w", filepath.Join(dir, stateFile), err)
+		}
+	}
+	return d, d.err
+}
+
+func (d *directory) fail(err error) { d.err = cmp.Or(d.err, err) }
+
+// read returns a file's contents as they will be after the commit.
+func (d *directory) read(name string) (data []byte, exists bool) {
+	for _, c := range d.pending {
+		if c.name == name {
+			return c.data, true
+		}
+	}
+	data, err := os.ReadFile(filepath.Join(d.root, name))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, false
+	}
+	d.fail(err)
+	return data, true
+}
+
+// create adds a file that does not exist, and that no later run replaces.
+func (d *directory) create(name string, mode fs.FileMode, data []byte) {
+	d.pending = append(d.pending, change{name: name, mode: mode, data: data})
+}
+
+// edited reports whether a file exists and differs from its generated version.
+func (d *directory) edited(name string) bool {
+	current, exists := d.read(name)
+	return exists && digest(current) != d.state.Digests[name]
+}
+
+// derive sets a file's generated version. If the operator has edited the file, a changed version goes to NAME.new.
+func (d *directory) derive(name string, mode fs.FileMode, data []byte) {
+	switch current, _ := d.read(name); {
+	case bytes.Equal(current, data):
+		d.state.Digests[name] = digest(data)
+	case !d.edited(name):
+		d.pending = append(d.pending, change{name, mode, data, name})
+	case digest(data) != d.state.Digests[name]:
+		d.pending = append(d.pending, change{name + ".new", mode, data, name})
+		d.conflicts = append(d.conflicts, name)
+	}
+}
+
+// copy derives a file in a subdirectory from the top-level file of the same name, if that exists.
+func (d *directory) copy(name, to string, mode fs.FileMode) {
+	if data, ok := d.read(name); ok {
+		d.derive(path.Join(to, name), mode, data)
+	}
+}
+
+func digest(data []byte) string { return fmt.Sprintf("%x", sha256.Sum256(data)) }
+
+// commit writes the changes in order, so that a key is durable before the files that depend on it. It saves the state
+// last, so the next run completes an interrupted one.
+func (d *directory) commit() error {
+	if d.err != nil {
+		return d.err
+	}
+	for _, c := range d.pending {
+		if err := d.write(c); err != nil {
+			return err
+		}
+		if c.source != "" {
+			d.state.Digests[c.source] = digest(c.data)
+		}
+	}
+	text, err := json.MarshalIndent(d.state, "", "  ")
+	if err != nil {
+		return err
+	}
+	return d.write(change{name: stateFile, mode: secret, data: append(text, '\n')})
+}
+
+func (d *directory) write(c change) error {
+	target := filepath.Join(d.root, c.name)
+	if err := os.MkdirAll(filepath.Dir(target), 0o755); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(target), ".tmp") // Its mode is 0600.
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(c.data)
+	if err = errors.Join(err, f.Chmod(c.mode), f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
+	}
+	return os.Rename(f.Name(), target)
+}
