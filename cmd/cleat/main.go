@@ -93,7 +93,7 @@ func newRootCommand(options *cli.Options) *cobra.Command {
 	addConnectionFlags(root, options)
 	root.SetUsageFunc(printUsage)
 	root.AddCommand(newConnectionTopic(root), newServerCommand(), newDevCommand(), newVersionCommand(), newKVCommand(options), newAdoptCommand(options), newClusterCommand(options), newInspectCommand())
-	root.AddCommand(newLockCommand(options), newElectCommand(options), newBackupCommand(options))
+	root.AddCommand(newLockCommand(options), newElectCommand(options), newBackupCommand(options), newInitCommand())
 	return root
 }
 
@@ -171,6 +171,10 @@ func serverMain(exe string, args []string) int {
 		return 0
 	case f.Signal != "":
 		return fail(exe, sendSignal(exe, f.Signal))
+	case f.TestReload != "" && !f.Check:
+		return fail(exe, errors.New("--test_reload needs -t and the current configuration: -t -c CURRENT --test_reload NEW"))
+	case f.NewCluster && f.Check:
+		return fail(exe, errors.New("--new-cluster cannot be combined with -t"))
 	case f.Check && f.ConfigFile == "":
 		return fail(exe, errors.New("must specify [-c, --config] option to check configuration file syntax"))
 	}
@@ -179,8 +183,13 @@ func serverMain(exe string, args []string) int {
 	if err != nil {
 		return fail(exe, err)
 	}
-	if f.Check {
+	switch {
+	case f.TestReload != "":
+		return testReload(exe, *f, c)
+	case f.Check:
 		return checked(exe, c)
+	case f.NewCluster:
+		return fail(exe, prepareNewCluster(c))
 	}
 	err = serve(f, c)
 	if err != nil && c.Log.OnStderr() {

@@ -37,6 +37,7 @@ Server:
                                      port (true), or disable it (false)
     -c, --config <file>              Configuration file
     -t                               Check the configuration and exit
+        --test_reload <file>         With -t, check that a reload could apply this file; exit with 3 if it needs a restart
     -sl, --signal <signal>[=<pid>]   Send a signal to a running server: ldm, stop, quit, term, reopen, reload.
                                      <pid> is a process id, a pid file, or an id prefix followed by *
         --client_advertise <string>  Address to advertise to clients instead of the listen address
@@ -88,6 +89,7 @@ Cluster:
         --replace_after <time>       Rebuild the replicas of a lost server after this time (default: 10m; 0: never)
         --transfer_rate <size>       Limit snapshot transfers to this many bytes per second (default: 50M; 0: unlimited)
         --trust-local-data           Serve without the cluster's confirmation that the data is current (may be stale)
+        --new-cluster                Prepare the empty data directory for a new cluster and exit (see kv.explicit_bootstrap)
         --hold-format                Keep the current format so that a rollback stays possible (see "cleat cluster upgrade")
         --connect_retries <number>   Number of attempts to connect to a discovered server
 

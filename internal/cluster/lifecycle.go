@@ -155,6 +155,9 @@ func (c *Cluster) open(n *membership.Admission) (err error) {
 		}
 		c.SetIdentity(id)
 	}
+	if err = c.Host.Options.ConsumeNewClusterMark(); err != nil {
+		return err
+	}
 	if !c.Clustered() { // A standalone server uses its format without waiting for the meta group to record it.
 		c.MarkFormat(c.OfferedFormat())
 	}

@@ -96,6 +96,7 @@ type TLS struct {
 	CertFile, KeyFile, CAFile string
 	Certs                     []CertPair // in place of CertFile and KeyFile
 	Verify                    bool       // demand a certificate that CAFile signed
+	VerifyOptional            bool       // verify a certificate only if the client presents one
 	VerifyAndMap              bool       // and take the user from it
 	CheckKnownURLs            bool       // cluster only: a peer's certificate must name a host of the routes
 	Insecure                  bool       // as a client: do not verify the other side
@@ -320,6 +321,9 @@ type Cluster struct {
 	TLS            *TLS
 	Advertise      string // host:port to tell other servers
 	NoAdvertise    bool   // do not tell clients about the other servers
+
+	// ExplicitBootstrap forms a new cluster only on data directories that --new-cluster has prepared.
+	ExplicitBootstrap bool
 
 	// ReplaceAfter is how long a server may be out of reach before its replicas are rebuilt on others;
 	// less than 0: for ever. It stands in the block kv.

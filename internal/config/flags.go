@@ -20,6 +20,8 @@ import (
 type Flags struct {
 	ConfigFile string
 	Check      bool   // check the configuration and exit
+	TestReload string // with Check: also check that this file could be reloaded
+	NewCluster bool   // prepare the data directory for a new cluster and exit
 	Signal     string // send this signal to a running server and exit
 	Version    bool
 	Help       bool
@@ -155,6 +157,8 @@ func (f *Flags) declare(fs *flag.FlagSet) {
 	direct(fs.StringVar, &f.ConfigFile, "c", "config")
 	direct(fs.StringVar, &f.Signal, "sl", "signal")
 	direct(fs.BoolVar, &f.Check, "t")
+	direct(fs.StringVar, &f.TestReload, "test_reload", "test-reload")
+	direct(fs.BoolVar, &f.NewCluster, "new-cluster", "new_cluster")
 	direct(fs.BoolVar, &f.Version, "v", "version")
 	direct(fs.BoolVar, &f.HelpTLS, "help_tls")
 	direct(fs.BoolVar, &f.Strict, "strict-config", "strict_config")
@@ -225,7 +229,9 @@ func (f *Flags) declareTLS(fs *flag.FlagSet) {
 	file("tlskey", &f.tls.KeyFile)
 	file("tlscacert", &f.tls.CAFile)
 	fs.BoolFunc("tlsverify", "", func(s string) (err error) {
-		f.tls.Verify, err = strconv.ParseBool(s)
+		if f.tls.Verify, f.tls.VerifyOptional = false, strings.EqualFold(s, "optional"); !f.tls.VerifyOptional {
+			f.tls.Verify, err = strconv.ParseBool(s)
+		}
 		f.tls.given = true
 		return err
 	})

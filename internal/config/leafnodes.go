@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"maps"
+	"math"
 	"net"
 	"net/url"
 	"slices"
@@ -31,6 +32,9 @@ type LeafNodes struct {
 	Reconnect   time.Duration
 	DialTimeout time.Duration
 	Isolate     bool // leaves do not receive each other's interest
+
+	PingInterval time.Duration // 0: derived from the top-level setting
+	PingMax      int
 
 	// DefaultDomains maps an account without local JetStream to the domain that its clients use. It comes from the
 	// top-level setting default_js_domain.
@@ -100,6 +104,8 @@ func (l leafReader) read(v value) {
 		"min_version minimum_version":       l.ignore("leaf nodes of all versions are accepted"),
 		"compression":                       l.compression,
 		"write_deadline":                    l.ignore("the top-level setting applies"),
+		"ping_interval":                     l.duration(&n.PingInterval),
+		"ping_max":                          integer(l.reader, &n.PingMax, 0, math.MaxInt32),
 		"write_timeout":                     l.ignore(tuning),
 	}, unknownField)
 }

@@ -31,7 +31,8 @@ func (r *reader) ocsp(o *OCSP) func(value) {
 					}
 					r.oneOf(&o.Mode, "auto", "must", "always", "never")(v)
 				},
-				"url urls": r.strs(&o.URLs),
+				"allowed_clockskew": r.ignore("the tolerance for OCSP responses is fixed"),
+				"url urls":          r.strs(&o.URLs),
 			}, "error parsing ocsp config: unknown field %q")
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -56,7 +57,7 @@ func (r tlsReader) read(v value) *TLS {
 		"ca_file":                          r.file(&t.CAFile),
 		"certs certificates":               func(v value) { t.Certs = readList(r.reader, v, "certs", r.certPair) },
 		"insecure":                         r.flag(&t.Insecure),
-		"verify":                           r.flag(&t.Verify),
+		"verify":                           func(v value) { r.verify(t, v) },
 		"verify_and_map":                   r.flag(&t.VerifyAndMap),
 		"verify_cert_and_check_known_urls": r.knownURLs(t),
 		"timeout":                          r.timeout(&t.Timeout, "tls"),
@@ -75,6 +76,9 @@ func (r tlsReader) read(v value) *TLS {
 		"cert_match_skip_invalid":          r.refuse(windows),
 	}, "error parsing tls config, unknown field %q")
 	t.Verify = t.Verify || t.VerifyAndMap || t.CheckKnownURLs
+	if t.Verify && t.VerifyOptional {
+		r.fail(v, "error parsing tls config, 'verify: optional' conflicts with a setting that requires a client certificate")
+	}
 	if len(t.Certs) > 0 && t.CertFile != "" {
 		r.fail(v, "error parsing tls config, cannot combine 'cert_file' option with 'certs' option")
 	}
@@ -83,6 +87,16 @@ func (r tlsReader) read(v value) *TLS {
 			strings.Join(insecureNames, ", "))
 	}
 	return t
+}
+
+func (r tlsReader) verify(t *TLS, v value) {
+	if s, _ := v.raw.(string); !strings.EqualFold(s, "optional") {
+		r.flag(&t.Verify)(v)
+	} else if r.routes {
+		r.ignore("routes always require a certificate")(v)
+	} else {
+		t.VerifyOptional = true
+	}
 }
 
 // knownURLs reads verify_cert_and_check_known_urls, which is valid only where there are routes to compare with.
@@ -99,8 +113,21 @@ func (r tlsReader) file(dst *string) func(value) {
 		if !ok {
 			r.fail(v, "error parsing tls config, expected '%s' to be filename", v.key)
 		}
-		*dst = s
+		*dst = besideConfig(s, v.at.file)
 	}
+}
+
+// besideConfig resolves a relative path against the configuration file's directory, so that the two can be moved
+// together. A file in the working directory takes precedence, as in nats-server.
+func besideConfig(path, config string) string {
+	if _, err := os.Stat(path); err == nil || path == "" || filepath.IsAbs(path) {
+		return path
+	}
+	beside := filepath.Join(filepath.Dir(config), path)
+	if _, err := os.Stat(beside); err != nil {
+		return path
+	}
+	return beside
 }
 
 func (r tlsReader) flag(dst *bool) func(value) {
@@ -253,6 +280,8 @@ func (t *TLS) ServerConfig() (*tls.Config, error) {
 	c.ClientCAs = pool
 	if t.Verify {
 		c.ClientAuth = tls.RequireAndVerifyClientCert
+	} else if t.VerifyOptional {
+		c.ClientAuth = tls.VerifyClientCertIfGiven
 	}
 	return c, nil
 }

@@ -83,6 +83,8 @@ func (l *loader) limitFields() fields {
 		"max_sub_tokens max_subscription_tokens": integer(l.reader, &lim.MaxSubTokens, 0, math.MaxUint8),
 		"write_deadline":                         l.duration(&lim.WriteDeadline),
 		"ping_interval":                          l.duration(&lim.PingInterval),
+		"max_connect_line":                       l.ignore("max_control_line also limits CONNECT"),
+		"allowed_algorithms":                     l.refuse("only Ed25519 keys are accepted"),
 		"ping_max":                               integer(l.reader, &lim.PingMax, 0, math.MaxInt32),
 		"no_header_support":                      l.boolean(&lim.NoHeaderSupport),
 	}
@@ -178,6 +180,7 @@ func (l *loader) kv(v value) {
 		"exclusive_grants":     l.boolean(&c.ExclusiveGrants),
 		"change_log_size":      l.changeLogSize,
 		"replace_after":        l.replaceAfter,
+		"explicit_bootstrap":   l.boolean(&c.Cluster.ExplicitBootstrap),
 		"transfer_rate":        l.transferRate,
 		"http":                 l.listen(&c.HTTPAPI.Host, &c.HTTPAPI.Port),
 		"http_allowed_origins": l.strs(&c.HTTPAPI.AllowedOrigins),

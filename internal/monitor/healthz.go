@@ -40,6 +40,8 @@ func parseHealthzQuery(values url.Values) (HealthzQuery, error) {
 		EnabledOnly: q.flag("js-enabled-only") || old,
 		ServerOnly:  q.flag("js-server-only"),
 		MetaOnly:    q.flag("js-meta-only"),
+		LeafRemotes: q.flag("leaf-remotes-connected"),
+		Operators:   q.flag("operators-valid"),
 		Account:     values.Get("account"),
 		Stream:      values.Get("stream"),
 		Consumer:    values.Get("consumer"),
@@ -88,6 +90,8 @@ func (m *Monitor) problems(q HealthzQuery) []HealthProblem {
 func (q *HealthzQuery) wrong() []HealthProblem {
 	var text string
 	switch {
+	case q.Operators:
+		text = `"operators-valid" is not supported in this server`
 	case q.Account == "" && q.Stream != "":
 		text = `"account" must not be empty when checking stream health`
 	case q.Stream == "" && q.Consumer != "":

@@ -120,6 +120,9 @@ func (m collector) collect(out emit) {
 		[]string{m.src.ServerID, config.Version, config.ProtocolVersion, config.Commit, config.Date})
 	sick := len(m.problems(HealthzQuery{})) > 0
 	out("gnatsd_healthz_status", "0 if the server is healthy, 1 if not", boolean(sick), []string{"server_id"}, id)
+	if m.src.ReloadRejected != nil {
+		out("cleat_config_reload_rejected", "1 if the last configuration reload was rejected", boolean(m.src.ReloadRejected()), []string{"server_id"}, id)
+	}
 	for _, cert := range m.src.Config().Certificates {
 		out("cleat_tls_certificate_expiry_timestamp_seconds", "When a loaded TLS certificate expires", float64(cert.NotAfter.Unix()),
 			[]string{"server_id", "use", "file", "ca"}, []string{m.src.ServerID, cert.Use, cert.File, strconv.FormatBool(cert.CA)})

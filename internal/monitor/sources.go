@@ -28,6 +28,8 @@ type Sources struct {
 	Health    Health
 	Warnings  func() []HealthWarning
 	Raft      func() cluster.Stats // nil without JetStream
+	// ReloadRejected reports whether the last configuration reload failed.
+	ReloadRejected func() bool
 	// Operations are those on the keys of buckets; nil without JetStream.
 	Operations func() []jetstream.Operation
 	// Watches describes the change logs of buckets; nil without JetStream.
@@ -229,6 +231,9 @@ type HealthQuery struct {
 	EnabledOnly bool `json:"js-enabled-only"`
 	MetaOnly    bool `json:"js-meta-only"`
 
+	LeafRemotes bool `json:"leaf-remotes-connected"` // also require a connection to every enabled leaf remote
+	Operators   bool `json:"operators-valid"`        // nats-server's; refused, because ignoring it would report a false success
+
 	// If set, only that one.
 	Account  string `json:"account"`
 	Stream   string `json:"stream"`
@@ -258,4 +263,5 @@ const (
 	HealthPeer        = "PEER"
 	HealthQuota       = "QUOTA"
 	HealthCertificate = "CERTIFICATE"
+	HealthReload      = "RELOAD"
 )

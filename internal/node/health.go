@@ -18,13 +18,22 @@ type nodeHealth struct{ n *node }
 // what makes the rest pointless.
 func (h nodeHealth) Check(q monitor.HealthQuery) []monitor.HealthProblem {
 	n := h.n
-	switch {
-	case n.front.Addr() == nil:
+	if n.front.Addr() == nil {
 		return []monitor.HealthProblem{{
 			Code: http.StatusInternalServerError, Type: monitor.HealthConnection,
 			Error: "server is not yet listening for clients",
 		}}
-	case q.EnabledOnly && !q.ServerOnly:
+	}
+	if q.LeafRemotes {
+		var problems []monitor.HealthProblem
+		for _, text := range n.leaf.Disconnected() {
+			problems = append(problems, monitor.HealthProblem{Type: monitor.HealthConnection, Error: text})
+		}
+		if problems != nil {
+			return problems
+		}
+	}
+	if q.EnabledOnly && !q.ServerOnly {
 		return nil // The liveness probe: a restart would not solve any of the problems below.
 	}
 	if p := h.readiness(); p != nil || q.ServerOnly || n.streams == nil {
@@ -81,6 +90,10 @@ func (h nodeHealth) warnings() (all []monitor.HealthWarning) {
 		if cert.Overdue(now) {
 			all = append(all, monitor.HealthWarning{Type: monitor.HealthCertificate, Warning: cert.Describe(now)})
 		}
+	}
+	if n.reloadRejected.Load() { // The reason may quote the configuration, which this page's readers must not see.
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthReload,
+			Warning: `the last configuration reload was rejected, so the previous users and certificates still apply; search its log for "Failed to reload"`})
 	}
 	if n.cluster == nil || n.front.Addr() == nil {
 		return all

@@ -67,8 +67,8 @@ func (n *node) sources() monitor.Sources {
 		Clients:  clientStats{n.front, cfg, n},
 		Accounts: accountStats{n.broker, n.front, cfg, n.accounts.signed, n.leaf},
 		Health:   nodeHealth{n},
-		Warnings: nodeHealth{n}.warnings,
-		Leaves:   n.leaf.stats,
+		Warnings: nodeHealth{n}.warnings, ReloadRejected: n.reloadRejected.Load,
+		Leaves: n.leaf.stats,
 	}
 	if n.routes != nil {
 		src.Routes = func() []monitor.Route { return routeStats(n.cluster, n.routes) }

@@ -39,7 +39,7 @@ func (ln *leafNodes) options(c *config.Config) leaf.Options {
 		ServerID: n.front.ID(), ServerName: n.front.Name(), Version: config.ProtocolVersion, GitCommit: config.Commit,
 		Domain: c.JetStream.Domain, JetStream: c.JetStream.Enabled, NoHeaders: c.Limits.NoHeaderSupport,
 		PayloadMax: c.Limits.MaxPayload, PendingMax: int(c.Limits.MaxPending), WriteDeadline: c.Limits.WriteDeadline,
-		PingInterval: c.Limits.PingInterval, PingMax: c.Limits.PingMax,
+		PingInterval: c.Limits.PingInterval, PingMax: c.Limits.PingMax, LeafPingInterval: max(0, l.PingInterval), LeafPingMax: l.PingMax,
 		Reconnect: l.Reconnect, Isolate: l.Isolate, HasQuorum: ln.hasQuorum, APISharing: ln.apiSharing(c),
 		Report:      ln.report,
 		HoldsWrites: func() bool { return n.cluster != nil && n.cluster.HoldsWrites() },

@@ -110,7 +110,8 @@ type node struct {
 	fatal   chan error    // a part cannot go on
 	left    chan struct{} // closed when lame duck mode has ended
 
-	certificates atomic.Pointer[certificates]
+	reloadRejected atomic.Bool // the last reload failed
+	certificates   atomic.Pointer[certificates]
 
 	broker   *broker.Broker
 	front    *server.Server
@@ -395,9 +396,7 @@ func (n *node) act(ctx context.Context, a action) (stop bool) {
 	case actTerminate:
 		return !n.leaving.Load()
 	case actReload:
-		if err := n.reload(); err != nil {
-			n.log.Error(fmt.Sprintf("Failed to reload server configuration: %v", err))
-		}
+		_ = n.reload() // It logs the error, and a signal has no reply.
 	case actReopen:
 		if err := n.log.Reopen(); err != nil {
 			n.log.Error("Failed to reopen the log file", "error", err)

@@ -10,9 +10,14 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// reload reads the configuration again and takes over what can change while the server runs. If
-// anything else changed nothing is taken over.
-func (n *node) reload() error {
+// reload reads the configuration again and applies it, or rejects it as a whole. A signal has no reply, so a rejection
+// stays visible in the server's health until a reload succeeds.
+func (n *node) reload() (err error) {
+	defer func() {
+		if n.reloadRejected.Store(err != nil && n.flags.ConfigFile != ""); err != nil {
+			n.log.Error(fmt.Sprintf("Failed to reload server configuration: %v", err))
+		}
+	}()
 	if n.flags.ConfigFile == "" {
 		return errors.New("can only reload config when a file is provided using -c or --config")
 	}
@@ -20,7 +25,7 @@ func (n *node) reload() error {
 	if err != nil {
 		return err
 	}
-	if err := unreloadable(n.cfg.Load(), next); err != nil {
+	if err := CheckReload(n.cfg.Load(), next); err != nil {
 		return err
 	}
 	certs, err := loadCertificates(next, n.log.Logger, n.fail)
@@ -48,6 +53,7 @@ func (n *node) reload() error {
 	n.configure(next)
 	if n.cluster != nil {
 		n.cluster.SetTags(next.ServerTags)
+		n.cluster.SetSeeds(routeAddresses(next))
 	}
 	unused = n.certificates.Swap(certs)
 	n.leaf.Reload(n.leaf.options(next))
@@ -62,8 +68,8 @@ func (n *node) reload() error {
 	return nil
 }
 
-// unreloadable returns an error for the first thing that differs and cannot change without a restart.
-func unreloadable(old, next *config.Config) error {
+// CheckReload returns an error for the first changed setting that needs a restart.
+func CheckReload(old, next *config.Config) error {
 	for _, f := range []struct {
 		name      string
 		old, next any
@@ -72,7 +78,7 @@ func unreloadable(old, next *config.Config) error {
 		{"host", old.Host, next.Host},
 		{"port", old.Port, next.Port},
 		{"jetstream", fixedJetStream(old), fixedJetStream(next)},
-		{"cluster routes", routeAddresses(old), routeAddresses(next)},
+		{"kv explicit_bootstrap", old.Cluster.ExplicitBootstrap, next.Cluster.ExplicitBootstrap},
 		{"cluster tls, if it is added or removed", old.Cluster.TLS != nil, next.Cluster.TLS != nil},
 		{"kv replace_after", old.Cluster.ReplaceAfter, next.Cluster.ReplaceAfter},
 		{"kv transfer_rate", old.Cluster.TransferRate, next.Cluster.TransferRate},
@@ -122,8 +128,7 @@ func fixedJetStream(c *config.Config) config.JetStream {
 	return js
 }
 
-// fixedCluster returns the cluster settings that cannot change. Certificates and credentials can, and the addresses of
-// the routes are compared separately.
+// fixedCluster returns the cluster settings that cannot change. Routes, certificates and credentials can.
 func fixedCluster(c config.Cluster) config.Cluster {
 	c.TLS, c.AuthTimeout = nil, 0
 	c.User, c.Password, c.Routes = "", "", nil

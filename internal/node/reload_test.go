@@ -18,10 +18,10 @@ func TestUnreloadable(t *testing.T) {
 	}
 	for want, change := range map[string]func(*config.Config){
 		"": func(c *config.Config) {
+			c.Cluster.Routes = []*url.URL{{Host: "a"}}
 			c.TLS, c.Cluster.TLS, c.WebSocket.TLS = nil, &config.TLS{CertFile: "b", CAFile: "b"}, &config.TLS{CertFile: "b", Verify: true}
 		},
 		"cluster tls":      func(c *config.Config) { c.Cluster.TLS = nil },
-		"cluster routes":   func(c *config.Config) { c.Cluster.Routes = []*url.URL{{Host: "a"}} },
 		"cluster":          func(c *config.Config) { c.Cluster.Name = "other" },
 		"kv transfer_rate": func(c *config.Config) { c.Cluster.TransferRate = 1 },
 		"websocket tls":    func(c *config.Config) { c.WebSocket.TLS = nil },
@@ -31,7 +31,7 @@ func TestUnreloadable(t *testing.T) {
 		"kv log_format":    func(c *config.Config) { c.Log.Format = config.LogFormatJSON },
 		"server_name":      func(c *config.Config) { c.ServerName = "other" },
 	} {
-		err := unreloadable(load(func(*config.Config) {}), load(change))
+		err := CheckReload(load(func(*config.Config) {}), load(change))
 		got := ""
 		if err != nil {
 			got, _, _ = strings.Cut(strings.TrimPrefix(err.Error(), "config reload not supported for "), ",")

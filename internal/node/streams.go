@@ -227,7 +227,7 @@ func routeOptions(c *config.Config) *cluster.Route {
 	return &cluster.Route{
 		Cluster: c.Cluster.Name, Listen: net.JoinHostPort(c.Cluster.Host, strconv.Itoa(max(c.Cluster.Port, 0))),
 		Advertise: c.Cluster.Advertise, Tags: c.ServerTags,
-		UniqueTag: c.JetStream.UniqueTag, Seeds: routeAddresses(c),
+		UniqueTag: c.JetStream.UniqueTag, Seeds: routeAddresses(c), ExplicitBootstrap: c.Cluster.ExplicitBootstrap,
 	}
 }
 

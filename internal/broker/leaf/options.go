@@ -47,6 +47,10 @@ type Options struct {
 	PingInterval  time.Duration
 	PingMax       int
 
+	// The leafnodes block's own ping settings. If not zero, they override both the above and the fast pings.
+	LeafPingInterval time.Duration
+	LeafPingMax      int
+
 	Listen    *Listen // nil: no inbound connections
 	Remotes   []Remote
 	Reconnect time.Duration // delay between rounds of connection attempts

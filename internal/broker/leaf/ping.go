@@ -1,6 +1,7 @@
 package leaf
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -57,10 +58,11 @@ func (p *pinger) speedUp() {
 // settings returns the ping interval and the number of pings that may stay unanswered. The caller holds p.mu.
 func (p *pinger) settings() (interval time.Duration, limit int) {
 	o := p.conn.svc.options()
+	interval, limit = o.PingInterval, o.PingMax
 	if p.fast {
-		return min(o.PingInterval, fastPingInterval), fastPingMax
+		interval, limit = min(interval, fastPingInterval), fastPingMax
 	}
-	return o.PingInterval, o.PingMax
+	return cmp.Or(o.LeafPingInterval, interval), cmp.Or(o.LeafPingMax, limit)
 }
 
 func (p *pinger) tick() {

@@ -32,6 +32,17 @@ func (s *Service) Connections() (all []Info) {
 	return all
 }
 
+// Disconnected describes each enabled remote that has no established connection.
+func (s *Service) Disconnected() (all []string) {
+	conns := s.established()
+	for _, r := range s.options().Remotes {
+		if !r.Disabled && !slices.ContainsFunc(conns, func(c *conn) bool { return !c.inbound() && c.dialer.remote.key() == r.key() }) {
+			all = append(all, "leafnode remote "+r.URLs[0].Host+" is not connected")
+		}
+	}
+	return all
+}
+
 func (c *conn) info() Info {
 	i := Info{
 		ID: c.id, Name: c.remoteName, Account: c.client.Account().Name(), Hub: c.beyond.Hub, Isolated: c.isolated,

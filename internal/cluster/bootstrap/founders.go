@@ -18,7 +18,7 @@ type verdict struct {
 
 // notice is what this server tells of itself.
 func (m *Machine) notice() *Notice {
-	n := &Notice{Missing: slices.Clone(m.facts.Routes.Missing)}
+	n := &Notice{Missing: slices.Clone(m.facts.Routes.Missing), Unprepared: m.facts.Unprepared}
 	for _, address := range m.facts.Routes.Shared {
 		n.Missing = append(n.Missing, address+" (which leads to several servers)")
 	}

@@ -25,6 +25,8 @@ type Facts struct {
 	Routes Routes
 	Peers  []Peer // all that were met, in any order
 	Adrift bool   // this server had data and does not know any more who it was: it joins, and founds nothing
+
+	Unprepared bool // the operator has not allowed a new cluster, so this server can only join one
 }
 
 // Routes are where the routes of this server lead.
@@ -180,10 +182,21 @@ func (m *Machine) begin(e *Effects) {
 		e.Waiting = "this server has lost its identity, so it does not bootstrap; waiting for an existing cluster to join"
 		return
 	}
+	if m.facts.Unprepared {
+		e.Waiting = "the data directory is empty, and no server of an existing cluster answers; mount the data volume or start the other servers. " +
+			`To form a new, empty cluster instead, run "cleat server -c FILE --new-cluster" on every server`
+		return
+	}
 	v := m.judge()
 	if e.Waiting = v.why; v.founders == nil {
 		e.Greet = m.early()
 		return
+	}
+	for _, s := range v.founders {
+		if n := m.view(s.ID); n != nil && n.Unprepared {
+			e.Waiting = fmt.Sprintf(`server %q is not prepared for a new cluster; run "cleat server -c FILE --new-cluster" there`, s.Name)
+			return
+		}
 	}
 	if v.founders[0].ID != m.self.ID {
 		return // That one proposes.
@@ -393,7 +406,7 @@ func (m *Machine) Receive(from uint64, msg *Message) (e Effects) {
 // acceptable is the invariant, see the package's comment.
 func (m *Machine) acceptable(g *Genesis) bool {
 	r := &m.facts.Routes
-	return m.steps > 0 && !m.facts.Adrift && len(m.members()) == 0 && len(r.Missing) == 0 && len(r.Shared) == 0 &&
+	return m.steps > 0 && !m.facts.Adrift && !m.facts.Unprepared && len(m.members()) == 0 && len(r.Missing) == 0 && len(r.Shared) == 0 &&
 		!slices.ContainsFunc(r.Others, func(id uint64) bool { return !g.Has(id) })
 }
 

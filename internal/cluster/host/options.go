@@ -35,6 +35,9 @@ type Route struct {
 	Tags      []string
 	UniqueTag string // prefix of the tags that name zones; see placement.Rules
 
+	// ExplicitBootstrap lets this server form a cluster only after PrepareNewCluster. It can always join one.
+	ExplicitBootstrap bool
+
 	// The network, see peer.Options; nil: TCP.
 	ListenOn func(address string) (net.Listener, error)
 	Dial     func(ctx context.Context, address string) (net.Conn, error)

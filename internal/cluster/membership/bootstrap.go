@@ -265,7 +265,7 @@ func (w *waitLog) next(line string) (string, bool) {
 
 // facts returns this server's view of its routes and peers, as input for package bootstrap.
 func (f *Joiner) facts() (seen bootstrap.Facts) {
-	seen.Adrift = f.identityLoss != nil
+	seen.Adrift, seen.Unprepared = f.identityLoss != nil, !f.host.Options.MayBootstrap()
 	targets, refusals := f.peers.Transport.Targets(), f.peers.Transport.Refusals()
 	for _, address := range f.peers.Seeds() {
 		switch ids := targets[address]; {

@@ -20,6 +20,7 @@ type Peers struct {
 	ownHost   ownHost
 	addresses *addressBook
 	retagged  atomic.Pointer[[]string] // replaces Route.Tags, see SetTags
+	reseeded  atomic.Pointer[[]string] // replaces Route.Seeds, see SetSeeds
 	hung      atomic.Bool              // the shards have made no progress for HungAfter liveness intervals
 
 	mu       sync.Mutex
@@ -213,7 +214,7 @@ func (p *Peers) PeerLinks() []PeerLink {
 		p.mu.Lock()
 		l.Route, l.Since = p.extra[id].Route, p.since[id]
 		p.mu.Unlock()
-		l.Configured = slices.Contains(p.host.Options.Route.Seeds, l.Route)
+		l.Configured = slices.Contains(p.Seeds(), l.Route)
 		all = append(all, l)
 	}
 	return all
@@ -253,12 +254,18 @@ func (p *Peers) tags() []string {
 	return p.host.Options.Route.Tags
 }
 
+// SetSeeds replaces the configured routes, which the address book then dials. A member stays connected without a route.
+func (p *Peers) SetSeeds(seeds []string) { p.reseeded.Store(&seeds) }
+
 // Seeds returns the configured routes, sorted and without duplicates.
 func (p *Peers) Seeds() []string {
 	if p.host.Options.Route == nil {
 		return nil
 	}
 	all := slices.Clone(p.host.Options.Route.Seeds)
+	if seeds := p.reseeded.Load(); seeds != nil {
+		all = slices.Clone(*seeds)
+	}
 	slices.Sort(all)
 	return slices.Compact(all)
 }
