@@ -42,9 +42,10 @@ func benchmarkRetainedPut(b *testing.B, kind string, keys int, window string) {
 		maintainEvery   = 1024     // entries
 		checkpointBytes = 16 << 20 // as in a server
 	)
+	paging := filelog.WithPaging(func() bool { return true })
 	store, err := map[string]func() (storage.Store, error){
 		"memory":  func() (storage.Store, error) { return memory.NewStore(), nil },
-		"file":    func() (storage.Store, error) { return filelog.OpenStore(vfs.Default, b.TempDir()) },
+		"file":    func() (storage.Store, error) { return filelog.OpenStore(vfs.Default, b.TempDir(), paging) },
 		"rocksdb": func() (storage.Store, error) { return lsm.OpenStore(vfs.Default, b.TempDir()) },
 	}[kind]()
 	must(b, err)

@@ -3,7 +3,9 @@ package filelog
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 	"strings"
+	"sync"
 
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -29,7 +31,7 @@ import (
 //	reference: 0 | value ..., or 1 | block uv | offset uv | length uv
 const (
 	auxHidden = "\xff"
-	auxDead   = auxHidden + "d"
+	auxDead   = index.AuxTombstone
 	auxPage   = auxHidden + "p"
 	lastBound = auxHidden // above every key
 
@@ -62,10 +64,7 @@ type pageWriter struct{ buf, last []byte }
 func (w *pageWriter) reset() { w.buf, w.last = w.buf[:0], w.last[:0] }
 
 func (w *pageWriter) add(key, ref []byte) {
-	shared := 0
-	for shared < len(key) && shared < len(w.last) && key[shared] == w.last[shared] {
-		shared++
-	}
+	shared := sharedBytes(w.last, key)
 	w.buf = fields.AppendBytes(fields.AppendBytes(binary.AppendUvarint(w.buf, uint64(shared)), key[shared:]), ref)
 	w.last = append(w.last[:shared], key[shared:]...)
 }
@@ -84,6 +83,50 @@ func (r *pageReader) next() bool {
 	r.key = append(r.key[:shared], r.Bytes()...)
 	r.ref = r.Bytes()
 	return !r.Bad && len(r.ref) > 0
+}
+
+// seek advances to the first entry at or above target, which must be above the current key, and reports whether there is
+// one. It does not decode the keys in between, but returns their entries as they are encoded. matched is the length of
+// the prefix that target shares with the last key below it.
+func (r *pageReader) seek(target string) (skipped []byte, matched int, ok bool) {
+	matched = sharedBytes(r.key, target)
+	for start := r.B; ; {
+		r.B = skipSharing(r.B, matched)
+		if skipped = start[:len(start)-len(r.B)]; len(r.B) == 0 {
+			return skipped, matched, false
+		}
+		shared, rest, ref := r.Uvarint(), r.Bytes(), r.Bytes()
+		switch {
+		case r.Bad || len(ref) == 0:
+			return skipped, matched, false
+		case shared > uint64(matched): // It differs from target in the same byte as the previous key.
+		case string(rest) < target[shared:]:
+			matched = int(shared) + sharedBytes(rest, target[shared:])
+		default:
+			r.key, r.ref = append(append(r.key[:0], target[:shared]...), rest...), ref
+			return skipped, matched, true
+		}
+	}
+}
+
+// skipSharing is the fast path of seek. It skips entries that share more than n bytes with the previous key, as long as
+// each of their three lengths takes one byte.
+func skipSharing(b []byte, n int) []byte {
+	for len(b) > 2 && int(b[0]) > n {
+		ref := 2 + int(b[1])
+		if ref >= len(b) || b[0]|b[1]|b[ref] >= 0x80 || ref+int(b[ref]) >= len(b) {
+			break
+		}
+		b = b[ref+1+int(b[ref]):]
+	}
+	return b
+}
+
+func sharedBytes[T string | []byte](a []byte, b T) (n int) {
+	for n < len(a) && n < len(b) && a[n] == b[n] {
+		n++
+	}
+	return n
 }
 
 // firstAux returns the first record of the index whose key is prefix plus a suffix at or above from.
@@ -127,19 +170,32 @@ func (v *view) readPaged(buf []byte, at index.Loc, key string) ([]byte, error) {
 	return m.Data, err
 }
 
+// pageScan holds the buffers of one call of scanPages.
+type pageScan struct {
+	pageReader
+	buf []byte
+}
+
+var pageScans = sync.Pool{New: func() any { return new(pageScan) }}
+
 // scanPages calls fn for the entries of the pages at or above from, until fn returns false. It ignores pending changes.
+// The arguments of fn are valid only during the call.
 func (v *view) scanPages(from string, fn func(key, ref []byte) bool) error {
+	r := pageScans.Get().(*pageScan)
+	defer pageScans.Put(r)
 	for {
 		bound, at, ok := v.pageFor(from)
 		if !ok {
 			return nil
 		}
-		page, err := v.readPaged(nil, at, bound)
+		r.buf = slices.Grow(r.buf[:0], int(at.Len))
+		page, err := v.readPaged(r.buf, at, bound)
 		if err != nil {
 			return err
 		}
-		for r := (pageReader{Reader: fields.Reader{B: page}}); r.next(); {
-			if string(r.key) >= from && !fn(r.key, r.ref) {
+		r.Reader, r.key = fields.Reader{B: page}, r.key[:0]
+		for _, _, more := r.seek(from); more; more = r.next() {
+			if !fn(r.key, r.ref) {
 				return nil
 			}
 		}
@@ -151,7 +207,7 @@ func (v *view) scanPages(from string, fn func(key, ref []byte) bool) error {
 func (v *view) refOf(key string) (found []byte, err error) {
 	err = v.scanPages(key, func(k, ref []byte) bool {
 		if string(k) == key {
-			found = ref
+			found = slices.Clone(ref)
 		}
 		return false
 	})
@@ -160,7 +216,7 @@ func (v *view) refOf(key string) (found []byte, err error) {
 
 func (v *view) valueOf(key string, ref []byte) ([]byte, error) {
 	if ref[0] == refInline {
-		return ref[1:len(ref):len(ref)], nil
+		return slices.Clone(ref[1:]), nil
 	}
 	return v.readPaged(nil, decodeLoc(ref[1:]), key)
 }

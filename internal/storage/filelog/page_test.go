@@ -238,3 +238,38 @@ func TestDamagedRetainedRecordIsNotMissing(t *testing.T) {
 		corrupt("after a read", p.Err())
 	}
 }
+
+func TestPageSeekMatchesScan(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 1))
+	word := func() (s string) { // Lengths of 128 and more take two bytes.
+		for range 1 + r.IntN(5) {
+			s += []string{"\x00", "a", "b", strings.Repeat("a", 130)}[r.IntN(4)]
+		}
+		return s
+	}
+	for range 500 {
+		keys := make([]string, r.IntN(60))
+		for i := range keys {
+			keys[i] = word()
+		}
+		slices.Sort(keys)
+		keys = slices.Compact(keys)
+		var w pageWriter
+		for _, key := range keys {
+			w.add([]byte(key), []byte(key))
+		}
+		var p pageReader
+		p.B = w.buf
+		for target := word(); target > string(p.key); target = word() {
+			i, _ := slices.BinarySearch(keys, target)
+			_, matched, ok := p.seek(target)
+			if ok != (i < len(keys)) || ok && (string(p.key) != keys[i] || string(p.ref) != keys[i]) ||
+				i > 0 && matched != sharedBytes([]byte(keys[i-1]), target) {
+				t.Fatalf("seek(%q) in %q: %q, %d, %t", target, keys, p.key, matched, ok)
+			}
+			if !ok {
+				break
+			}
+		}
+	}
+}

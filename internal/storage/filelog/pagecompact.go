@@ -71,7 +71,8 @@ func (e *Engine) planLap() {
 			e.pager.active[kind] = nil
 		}
 	}
-	if v.pending == 0 {
+	if v.pending == 0 || e.pager.lapped { // The commits of a busy engine complete laps by themselves.
+		e.pager.lapped = false
 		return
 	}
 	_, _, tombstones := v.firstAux(auxDead, "")

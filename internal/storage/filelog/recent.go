@@ -12,8 +12,8 @@ const (
 	allRecentBytes = 32 << 20 // shared by all engines of a store that are being written
 
 	// recentPerLive limits the cache to this multiple of the size of the engine's live messages. Under uniform
-	// overwrites, only 0.25% of the messages survive that many further writes, so a larger cache would hold garbage.
-	recentPerLive = 6
+	// overwrites, only 5% of the messages survive that many further writes, so a larger cache would hold mostly garbage.
+	recentPerLive = 3
 )
 
 // recent keeps records in memory after they have left the tail, for an engine whose changes read the messages that

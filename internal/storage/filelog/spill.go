@@ -17,6 +17,11 @@ const (
 	pendingBytesMax = 12 << 20
 	allPendingBytes = 48 << 20 // shared by all engines of a store that are being written
 
+	// Pending changes exist to share the rewrite of a page, so an engine whose laps rewrite few pages needs few of them.
+	// It keeps pendingPerPage times the bytes of those pages, and at least 1/pendingFloorShare of the maximum.
+	pendingPerPage    = 3
+	pendingFloorShare = 6
+
 	spillBytes = 128 << 10 // the pending changes, or the rewritten pages, of one spill
 )
 
@@ -26,6 +31,9 @@ var errSpillPostponed = errors.New("storage: the retained records cannot be writ
 type pager struct {
 	cursor string             // the key at which the next spill starts
 	active [blockKinds]*block // the blocks that new pages and values are appended to
+
+	lapBytes, lastLapBytes int64 // of the pages written in this lap and in the previous one
+	lapped                 bool  // a commit has completed a lap since the last call of planLap
 }
 
 // pendingBytes measures the pending changes of an index that was just loaded.
@@ -45,9 +53,9 @@ func (t *tx) setPending(key string, value []byte) {
 	t.pending += t.AuxMemory() - before
 }
 
-func (t *tx) deletePending(key string) {
+func (t *tx) deletePending(keys ...string) {
 	before := t.AuxMemory()
-	t.deleteAux(key)
+	t.deleteAux(keys...)
 	t.pending += t.AuxMemory() - before
 }
 
@@ -60,19 +68,23 @@ func (t *tx) spillExcess(added int64) error {
 	if added <= 0 || t.pending <= t.e.tuning.pendingBytesMin {
 		return nil
 	}
-	limit := max(t.e.tuning.pendingBytesMin, t.e.tailShare.of(t.e.tuning.pendingBytesMax, allPendingBytes))
+	p, tuning := &t.e.pager, &t.e.tuning
+	share := max(tuning.pendingBytesMin, t.e.tailShare.of(tuning.pendingBytesMax, allPendingBytes))
+	limit := min(share, max(tuning.pendingBytesMax/pendingFloorShare, pendingPerPage*max(p.lapBytes, p.lastLapBytes)))
 	if t.pending <= limit || !t.e.mayPage(&t.view) {
 		return nil
 	}
 	for goal := max(limit, t.pending-added-spillBytes); t.pending > goal; {
-		if t.pending < 2*limit && slices.ContainsFunc(t.e.pager.active[:], (*block).syncing) {
+		if t.pending < 2*share && slices.ContainsFunc(p.active[:], (*block).syncing) {
 			return nil // Do not block the commit on an fsync while there is memory to spare.
 		}
-		switch _, err := t.spill(); {
+		switch lapped, err := t.spill(); {
 		case errors.Is(err, errSpillPostponed):
 			return nil // The next checkpoint reports the disk error.
 		case err != nil:
 			return err
+		case lapped:
+			p.lapped = true
 		}
 	}
 	return nil
@@ -83,9 +95,12 @@ func (t *tx) spillExcess(added int64) error {
 func (t *tx) spill() (lapped bool, err error) {
 	s := t.beginSpill()
 	defer s.release()
-	for s.cursor = t.e.pager.cursor; !s.full(); {
-		key, ok := t.nextPending(s.cursor)
-		if !ok {
+	p := &t.e.pager
+	s.values.start(t.Index, "", p.cursor)
+	s.tombstones.start(t.Index, auxDead, p.cursor)
+	for !s.full() {
+		key := s.nextPending()
+		if key == lastBound {
 			s.cursor, lapped = "", true
 			break
 		}
@@ -96,22 +111,15 @@ func (t *tx) spill() (lapped bool, err error) {
 	if err := s.apply(); err != nil {
 		return false, err
 	}
-	t.e.pager.cursor = s.cursor
+	p.cursor = s.cursor
+	if p.lapBytes += int64(len(s.out[pageBlock].buf)); lapped {
+		p.lapBytes, p.lastLapBytes = 0, p.lapBytes
+	}
 	return lapped, nil
 }
 
-// nextPending returns the first key at or above from that has a pending value or a tombstone.
-func (t *tx) nextPending(from string) (key string, ok bool) {
-	key = lastBound
-	t.Index.AuxFrom(storage.AuxRetained, from, func(k string, _ []byte) bool {
-		key = k
-		return false
-	})
-	if dead, _, ok := t.firstAux(auxDead, from); ok {
-		key = min(key, dead)
-	}
-	return key, key != lastBound
-}
+// nextPending returns the next key that has a pending value or a tombstone, or lastBound.
+func (s *spillStep) nextPending() string { return min(s.values.key, s.tombstones.key) }
 
 // spillStep collects new pages and values, and the changes to the index that take effect once they are written.
 type spillStep struct {
@@ -119,8 +127,9 @@ type spillStep struct {
 	cursor string
 	bytes  int64 // the size of the pending changes that were merged
 
+	values, tombstones pendingIterator
+
 	out     [blockKinds]spillOutput
-	taken   []string // pending keys and tombstones
 	dropped []string // bounds of replaced pages
 	pages   []newPage
 	dead    []index.Loc
@@ -150,9 +159,10 @@ func (t *tx) beginSpill() *spillStep {
 }
 
 func (s *spillStep) release() {
-	clear(s.taken)
+	s.values.reset()
+	s.tombstones.reset()
 	clear(s.dropped)
-	s.t, s.bytes, s.taken, s.dropped, s.pages, s.dead = nil, 0, s.taken[:0], s.dropped[:0], s.pages[:0], s.dead[:0]
+	s.t, s.bytes, s.dropped, s.pages, s.dead = nil, 0, s.dropped[:0], s.pages[:0], s.dead[:0]
 	for kind := range s.out {
 		s.out[kind] = spillOutput{buf: s.out[kind].buf[:0]}
 	}
@@ -201,7 +211,7 @@ func (s *spillStep) rewrite(key string) error {
 			s.old.Reader = fields.Reader{B: page}
 			s.dropped, s.dead = append(s.dropped, bound), append(s.dead, at)
 		}
-		s.merge(key, bound)
+		s.merge(bound)
 		if n := len(s.merged.buf); n == 0 || n >= pageBytes/4 || bound == lastBound || s.full() {
 			s.emit(bound, (n+pageBytes-1)/pageBytes)
 			return nil
@@ -210,41 +220,51 @@ func (s *spillStep) rewrite(key string) error {
 	}
 }
 
-// merge appends the old page to s.merged, with the pending changes from one key up to the page's bound.
-func (s *spillStep) merge(from, bound string) {
-	more := s.old.next()
-	for s.cursor = from; !s.full(); {
-		key, ok := s.t.nextPending(s.cursor)
-		if !ok || key > bound {
-			s.cursor = bound + "\x00"
+// merge appends the old page to s.merged, with the pending changes up to the page's bound.
+func (s *spillStep) merge(bound string) {
+	more, end := s.old.next(), bound+"\x00"
+	s.cursor = end
+	for key := s.nextPending(); key <= bound && key != lastBound; key = s.nextPending() {
+		if s.full() {
+			s.cursor = key
 			break
 		}
-		for ; more && string(s.old.key) <= key; more = s.old.next() {
-			if string(s.old.key) < key {
-				s.merged.add(s.old.key, s.old.ref)
-			} else if s.old.ref[0] == refBlock {
+		if more = more && s.keepBelow(key); more && string(s.old.key) == key {
+			if s.old.ref[0] == refBlock {
 				s.dead = append(s.dead, decodeLoc(s.old.ref[1:]))
 			}
+			more = s.old.next()
 		}
 		s.take(key)
-		s.cursor = key + "\x00"
 	}
-	for ; more; more = s.old.next() {
-		s.merged.add(s.old.key, s.old.ref)
+	if more {
+		s.keepBelow(end)
 	}
+}
+
+// keepBelow copies the old page's entries below key, from the current one on, and reports whether any are left.
+func (s *spillStep) keepBelow(key string) bool {
+	if string(s.old.key) >= key {
+		return true
+	}
+	w := &s.merged
+	w.add(s.old.key, s.old.ref)
+	skipped, matched, more := s.old.seek(key)
+	w.buf = append(w.buf, skipped...)
+	w.last = append(w.last[:0], key[:matched]...) // No later key shares more with the last one.
+	return more
 }
 
 // take appends the pending value of a key, if it has one, and marks the key's changes as spilled.
 func (s *spillStep) take(key string) {
-	value, ok := s.t.Index.Aux(key)
-	s.bytes += index.AuxMemoryOf(key, value)
-	if s.t.dead(key) {
-		s.taken = append(s.taken, auxDead+key)
+	if s.tombstones.key == key {
+		s.bytes += index.AuxMemoryOf(key, s.tombstones.take())
 	}
-	if !ok {
+	if s.values.key != key {
 		return
 	}
-	if s.taken = append(s.taken, key); len(value) <= inlineBytesMax {
+	value := s.values.take()
+	if s.bytes += index.AuxMemoryOf(key, value); len(value) <= inlineBytesMax {
 		s.ref = append(append(s.ref[:0], refInline), value...)
 	} else {
 		s.ref = appendLoc(append(s.ref[:0], refBlock), s.add(valueBlock, key, value))
@@ -299,9 +319,8 @@ func (s *spillStep) apply() error {
 	for _, at := range s.dead {
 		t.use(t.block(at.Block), -int64(at.Len))
 	}
-	for _, key := range s.taken {
-		t.deletePending(key)
-	}
+	t.deletePending(s.values.taken()...)
+	t.deletePending(s.tombstones.taken()...)
 	for _, bound := range s.dropped {
 		t.deleteAux(auxPage + bound)
 	}

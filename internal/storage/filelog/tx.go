@@ -32,6 +32,7 @@ type tx struct {
 	erase   []place
 	deleted index.Keys
 	loads   bool // see ExpectLoads
+	paged   bool // caches a true result of hasPages
 	written int64
 	began   int64 // view.pending before the change
 	done    bool
@@ -277,15 +278,14 @@ func (t *tx) DeleteAux(key string) {
 		t.deleteAux(key)
 		return
 	}
-	if t.deletePending(key); t.hasPages() {
+	t.deletePending(key)
+	if t.paged = t.paged || t.hasPages(); t.paged {
 		t.setPending(auxDead+key, nil)
 	}
 }
 
-func (t *tx) deleteAux(key string) {
-	if t.Index.DeleteAux(key) {
-		t.deleted.Add(key)
-	}
+func (t *tx) deleteAux(keys ...string) {
+	t.deleted = t.DeleteAuxKeys(t.deleted, t.e.since.auxUpTo, keys...)
 }
 
 // Commit implements storage.Tx.

@@ -202,6 +202,18 @@ func (n *auxNode) remove(i int) {
 	n.slots = n.slots[:last]
 }
 
+// removeRun takes out count slots from position i on.
+func (n *auxNode) removeRun(i, count int) {
+	if count == n.len() {
+		clear(n.slots)
+		n.slots = n.slots[:0]
+		return
+	}
+	for ; count > 0; count-- {
+		n.remove(i + count - 1)
+	}
+}
+
 // split moves the upper half of a full node to a new one. It returns the parent's slot for the new node.
 func (n *auxNode) split() auxSlot {
 	const half = auxFanout / 2
@@ -221,15 +233,9 @@ func (n *auxNode) split() auxSlot {
 	return auxSlot{item: newAuxItem(right.slots[0].item.key(), nil), stamp: stamp, child: right}
 }
 
-// absorb appends the slots of the next node, which must fit. It does not modify that node.
+// absorb appends the slots of the next node, which must fit, without modifying it. Neither node may be empty.
 func (n *auxNode) absorb(next *auxNode) {
 	from := *next
-	if n.len() == 0 {
-		n.shared, n.prefix = from.shared, from.prefix
-	}
-	if from.len() == 0 {
-		return
-	}
 	length := sharedPrefix(n.common(), from.common())
 	n.shorten(length)
 	from.shorten(length)

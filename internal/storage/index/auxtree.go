@@ -6,49 +6,63 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// auxRecords holds the auxiliary records. Those below storage.AuxBulk have their own tree, in which even the root can
-// tell keys apart by their heads.
-type auxRecords struct {
-	bulk, rest auxTree
+// AuxTombstone is the key prefix under which an engine may record that an auxiliary record on disk is deleted.
+const AuxTombstone = "\xffd"
 
-	// clock counts the calls of set. Each record is stamped with it, so a checkpoint finds the records that were set
-	// since the previous one without a list of their keys.
+// auxRecords holds the auxiliary records. Those below storage.AuxBulk and their tombstones have their own trees, in
+// which even the root can tell keys apart by their heads.
+type auxRecords struct {
+	bulk, tombstones, rest auxTree
+
+	// clock grows by two with each call of set. Each record is stamped with it, so a checkpoint finds the records that
+	// were set since the previous one without a list of their keys. A record that replaced another gets the odd stamp
+	// below the clock.
 	clock uint64
 }
 
 func newAuxRecords(owner uint64) auxRecords {
-	return auxRecords{bulk: auxTree{owner: owner, floor: storage.AuxBulk, arena: new(auxArena)}, rest: auxTree{owner: owner}}
+	return auxRecords{
+		bulk:       auxTree{owner: owner, floor: storage.AuxBulk, arena: new(auxArena)},
+		tombstones: auxTree{owner: owner, floor: AuxTombstone + storage.AuxBulk, arena: new(auxArena)},
+		rest:       auxTree{owner: owner},
+	}
 }
 
 // tree returns the tree that a key belongs in.
 func (r *auxRecords) tree(key string) *auxTree {
-	if strings.HasPrefix(key, storage.AuxBulk) {
+	switch {
+	case strings.HasPrefix(key, storage.AuxBulk):
 		return &r.bulk
+	case strings.HasPrefix(key, AuxTombstone+storage.AuxBulk):
+		return &r.tombstones
 	}
 	return &r.rest
 }
 
 func (r *auxRecords) set(key string, value []byte) {
-	r.clock++
+	r.clock += 2
 	r.tree(key).set(key, value, r.clock)
 }
 
 // ascend calls fn in key order for the records at or above from whose stamp is above after, until fn returns false.
 func (r *auxRecords) ascend(from string, after uint64, fn func(auxItem) bool) {
 	more := true
-	if from < storage.AuxBulk {
-		r.rest.ascend(from, after, func(it auxItem) bool {
-			if it.key() > storage.AuxBulk {
-				return false
-			}
-			more = fn(it)
-			return more
-		})
-		from = storage.AuxBulk
+	for _, t := range [...]*auxTree{&r.bulk, &r.tombstones} {
+		if from < t.floor {
+			r.rest.ascend(from, after, func(it auxItem) bool {
+				if it.key() > t.floor {
+					return false
+				}
+				more = fn(it)
+				return more
+			})
+			from = t.floor
+		}
+		if !more || strings.HasPrefix(from, t.floor) && !t.ascend(from, after, fn) {
+			return
+		}
 	}
-	if more && r.bulk.ascend(from, after, fn) {
-		r.rest.ascend(from, after, fn)
-	}
+	r.rest.ascend(from, after, fn)
 }
 
 // auxTree is a copy-on-write B+tree of auxiliary records. A retention window adds a record with every put and holds
@@ -120,6 +134,7 @@ func (t *auxTree) set(key string, value []byte, stamp uint64) {
 	s := auxSlot{item: item, stamp: stamp}
 	if i, found := n.search(key); found {
 		t.bytes -= int64(len(n.slot(i).item))
+		s.stamp--
 		*n.slot(i) = s
 	} else {
 		n.insert(i, s)
@@ -127,37 +142,38 @@ func (t *auxTree) set(key string, value []byte, stamp uint64) {
 	}
 }
 
-// delete removes a record and reports whether it existed.
-func (t *auxTree) delete(key string) bool {
-	if t.root == nil || !t.deleteBelow(t.own(&t.root), t.depth, key) {
-		return false
+// delete removes the record of keys[0], and those of the following keys for as long as they are its successors in the
+// same leaf. It calls deleted for each, and returns their number.
+func (t *auxTree) delete(keys []string, deleted func(key string, stamp uint64)) int {
+	if _, ok := t.get(keys[0]); !ok {
+		return 0 // Copy no nodes.
 	}
+	count := t.deleteBelow(t.own(&t.root), t.depth, keys, deleted)
 	for ; t.depth > 0 && t.root.len() == 1; t.depth-- {
 		t.root = t.root.slots[0].child
 	}
-	return true
+	return count
 }
 
-func (t *auxTree) deleteBelow(n *auxNode, depth int, key string) bool {
+func (t *auxTree) deleteBelow(n *auxNode, depth int, keys []string, deleted func(string, uint64)) (count int) {
 	if depth == 0 {
-		i, found := n.search(key)
-		if found {
-			t.bytes -= int64(len(n.slot(i).item))
-			t.count--
-			n.remove(i)
+		i, _ := n.search(keys[0])
+		for ; count < min(len(keys), n.len()-i) && n.slot(i+count).item.key() == keys[count]; count++ {
+			s := n.slot(i + count)
+			t.bytes -= int64(len(s.item))
+			deleted(keys[count], s.stamp)
 		}
-		return found
+		t.count -= int64(count)
+		n.removeRun(i, count)
+		return count
 	}
-	i := n.childFor(key)
-	prefetchNode(n.slot(i).child)
+	i := n.childFor(keys[0])
 	child := t.own(&n.slot(i).child)
-	if !t.deleteBelow(child, depth-1, key) {
-		return false
-	}
+	count = t.deleteBelow(child, depth-1, keys, deleted)
 	if child.len() < auxFanout/4 && !t.merge(n, i-1) {
 		t.merge(n, i)
 	}
-	return true
+	return count
 }
 
 // merge joins the children at positions i and i+1 if both exist and the result would not soon be split again. A child
@@ -171,7 +187,11 @@ func (t *auxTree) merge(n *auxNode, i int) bool {
 	if a+b > auxFanout || a+b > auxFanout*3/4 && min(a, b) > 1 {
 		return false
 	}
-	t.own(&left.child).absorb(right.child)
+	if a == 0 {
+		left.child = right.child
+	} else if b > 0 {
+		t.own(&left.child).absorb(right.child)
+	}
 	left.stamp = max(left.stamp, right.stamp)
 	n.remove(i + 1)
 	return true

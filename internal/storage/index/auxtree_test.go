@@ -24,13 +24,15 @@ type auxVersion struct {
 // numbered ones, and ones that share more than a node's prefix and head can hold.
 func randomAuxKey(rng *rand.Rand, spread int) string {
 	n := rng.IntN(spread)
-	switch rng.IntN(6) {
+	switch rng.IntN(7) {
 	case 0:
 		return strings.Repeat("\x00", n%12) + strings.Repeat("a", n%5) + strings.Repeat("\x00", n%11)
 	case 1:
 		return fmt.Sprint(strings.Repeat("long/", 30), n)
 	case 3:
 		return []string{"retain/r", "retain/r/", "retain/r0", "retain/window"}[n%4] + fmt.Sprint(n)[:n%2]
+	case 4:
+		return fmt.Sprint(AuxTombstone, []string{"retain/k/", "retain/r/", "retain/r/", "retain/w"}[n%4], n)
 	case 2:
 		return fmt.Sprint("retain/k/key.", n/8, "\x00\xff\xff\xff\xff\xff\xff\xff", n%8)
 	}
@@ -45,6 +47,7 @@ func TestAuxTreeMatchesModel(t *testing.T) {
 			before, wantBefore, clock := x, maps.Clone(want), x.AuxClock()
 			x = x.Clone()
 			existing := slices.Sorted(maps.Keys(want))
+			replaced := map[string]bool{}
 			for i := range spread {
 				key := randomAuxKey(rng, spread)
 				shrinking := round%12 >= 6
@@ -56,6 +59,7 @@ func TestAuxTreeMatchesModel(t *testing.T) {
 				}
 				if shrinking == (rng.IntN(10) == 0) {
 					value := fmt.Sprint(round, i)[:rng.IntN(3)]
+					_, replaced[key] = want[key]
 					x.SetAux(key, []byte(value))
 					want[key] = auxVersion{value, x.AuxClock()}
 					continue
@@ -65,13 +69,26 @@ func TestAuxTreeMatchesModel(t *testing.T) {
 				}
 				delete(want, key)
 			}
+			run := slices.Sorted(maps.Keys(want))
+			run = run[rng.IntN(len(run)+1):]
+			run = run[:min(len(run), spread/20)]
+			var listed Keys
+			for _, key := range run {
+				if want[key].clock <= clock || replaced[key] {
+					listed.Add(key)
+				}
+				delete(want, key)
+			}
+			if got := x.DeleteAuxKeys(nil, clock, run...); !slices.Equal(got, listed) {
+				t.Fatalf("DeleteAuxKeys listed %q, want %q", got, listed)
+			}
 			checkAux(t, rng, x, want, clock)
 			checkAux(t, rng, before, wantBefore, 0)
 		}
 		for key := range want { // order: all are deleted
 			x.DeleteAux(key)
 		}
-		if checkAux(t, rng, x, nil, 0); x.aux.bulk.depth+x.aux.rest.depth != 0 {
+		if checkAux(t, rng, x, nil, 0); x.aux.bulk.depth+x.aux.tombstones.depth+x.aux.rest.depth != 0 {
 			t.Fatalf("the empty trees have depths %d and %d", x.aux.bulk.depth, x.aux.rest.depth)
 		}
 	}

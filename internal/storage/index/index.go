@@ -72,7 +72,7 @@ func (x *Index) Clone() *Index {
 	c.subjects = x.subjects.clone(owner)
 	c.hint = hint{}
 	c.subjects.hint = &c.hint
-	c.aux.bulk.owner, c.aux.rest.owner = owner, owner
+	c.aux.bulk.owner, c.aux.tombstones.owner, c.aux.rest.owner = owner, owner, owner
 	c.ownExpiry = false
 	c.key = nil
 	return &c
@@ -195,17 +195,33 @@ func (x *Index) Err() error { return nil }
 func (x *Index) SetAux(key string, value []byte) { x.aux.set(key, value) }
 
 // DeleteAux removes an auxiliary record and reports whether it existed.
-func (x *Index) DeleteAux(key string) bool { return x.aux.tree(key).delete(key) }
+func (x *Index) DeleteAux(key string) bool {
+	return x.aux.tree(key).delete([]string{key}, func(string, uint64) {}) > 0
+}
+
+// DeleteAuxKeys removes auxiliary records, which is fastest if they are neighbors in ascending order. It appends to list
+// the keys of those that may have existed when AuxClock was saved; a delta need not mention the others.
+func (x *Index) DeleteAuxKeys(list Keys, saved uint64, keys ...string) Keys {
+	for len(keys) > 0 {
+		n := x.aux.tree(keys[0]).delete(keys, func(key string, stamp uint64) {
+			if replaced := stamp%2 == 1; replaced || stamp <= saved {
+				list.Add(key)
+			}
+		})
+		keys = keys[max(1, n):]
+	}
+	return list
+}
 
 // AuxBytes returns the encoded size of all auxiliary records.
-func (x *Index) AuxBytes() int64 { return x.aux.bulk.bytes + x.aux.rest.bytes }
+func (x *Index) AuxBytes() int64 { return x.aux.bulk.bytes + x.aux.tombstones.bytes + x.aux.rest.bytes }
 
 // auxOverhead estimates the memory that the tree uses per record, besides the key and the value.
 const auxOverhead = 96
 
 // AuxMemory estimates the memory of all auxiliary records. It is the sum of their AuxMemoryOf.
 func (x *Index) AuxMemory() int64 {
-	return x.AuxBytes() + auxOverhead*(x.aux.bulk.count+x.aux.rest.count)
+	return x.AuxBytes() + auxOverhead*(x.aux.bulk.count+x.aux.tombstones.count+x.aux.rest.count)
 }
 
 // AuxMemoryOf estimates the memory of one auxiliary record.
