@@ -139,6 +139,9 @@ func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 		rec.reset(r) // A log that was opened during the entry starts after it.
 		return events
 	}
+	if log != nil {
+		log.SetArchived(rec.retainer.windowBytes())
+	}
 	withdrawn := func(w changelog.Withdrawal) {
 		events = append(events, Event{Seq: w.Seq, Subject: w.Subject, Withdrawn: true, PurgedBy: w.PurgedBy})
 	}

@@ -214,6 +214,16 @@ func (t *retainer) finish() (*changelog.Window, error) {
 	return archive.Finish(t.a.stamp-int64(t.a.set.retainFor), t.a.set.retainBytes)
 }
 
+// windowBytes returns the size of the committed retention window, or 0 if retention is off.
+func (t *retainer) windowBytes() uint64 {
+	if t != nil {
+		if w := t.a.s.window.Load(); w != nil && w.Recording {
+			return w.Bytes
+		}
+	}
+	return 0
+}
+
 // retentionDeadline returns the earlier of a deadline (0: none) and the time at which the window needs trimming.
 func retentionDeadline(deadline int64, w *changelog.Window, set *settings) int64 {
 	if w == nil {

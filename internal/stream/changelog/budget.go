@@ -57,6 +57,12 @@ func (l *Log) ShortUntilWatched(name Name, bytes int64) {
 	l.name, l.shortBytes = name, bytes
 }
 
+// archivedShare divides the limit of ShortUntilWatched if the retention window reaches further back than the log would.
+const archivedShare = 16
+
+// SetArchived reports the size of the bucket's retention window, which serves the watchers that the log cannot.
+func (l *Log) SetArchived(bytes uint64) { l.archived = int64(bytes) }
+
 // Watched lifts the limit of ShortUntilWatched for a bucket, including for change logs that are created later.
 func (b *Budget) Watched(name Name) {
 	b.mu.Lock()
@@ -117,7 +123,11 @@ func (b *Budget) addOrphan(l *Log, c *chunk, subj string, seq uint64) {
 func (b *Budget) charge(l *Log, c *chunk, bytes int64) {
 	c.bytes += bytes
 	b.account(l, bytes)
-	for l.shortBytes > 0 && l.bytes > l.shortBytes && !b.watched[l.name] {
+	short := l.shortBytes
+	if l.archived >= 2*short {
+		short /= archivedShare
+	}
+	for short > 0 && l.bytes > short && !b.watched[l.name] {
 		b.evict(l)
 	}
 	for b.used > b.limit {

@@ -89,3 +89,20 @@ func TestUnwatchedLogStaysShort(t *testing.T) {
 		t.Errorf("a watcher from revision %d finds that the log starts at %d", from, l.Floor())
 	}
 }
+
+func TestUnwatchedLogYieldsToLongerArchive(t *testing.T) {
+	const short = 64 << 10
+	b := NewBudget(1 << 20)
+	l := b.NewLog(0)
+	l.ShortUntilWatched(Name{}, short)
+	used := func(archived uint64) int64 {
+		l.SetArchived(archived)
+		fill(l, 2000, 100)
+		return l.bytes
+	}
+	small, large := used(short/2), used(10*short)
+	b.Watched(Name{})
+	if watched := used(10 * short); small < short/2 || large > short/archivedShare || watched <= short {
+		t.Errorf("the log has %d bytes beside a small archive, %d beside a large one, and %d once watched", small, large, watched)
+	}
+}

@@ -55,6 +55,8 @@ type Log struct {
 	cut         uint64 // the window starts no earlier; see Remove
 	withdrawals uint32 // counts the withdrawn entries
 
+	archived int64 // see SetArchived
+
 	// The entries of one key are linked from newest to oldest, starting at the key's newest revision in the engine. For
 	// a key that is no longer in the engine but whose delete marker is still in the log, orphans holds the start of
 	// that chain.
