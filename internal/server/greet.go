@@ -96,7 +96,7 @@ func (c *conn) handshake() bool {
 	t := c.opts.TLS
 	read := append([]byte(nil), c.in.buf[:c.in.n]...)
 	c.in.release()
-	c.sock.sealed.Conn = &preauth.Replay{Conn: c.ticket.Meter(c.sock.nc), Prefix: read}
+	c.sock.sealed.Conn = &preauth.Replay{Conn: c.ticket.Meter(&c.sock.source), Prefix: read}
 	secure := tls.Server(&c.sock.sealed, t.Config)
 	c.sock.nc.SetDeadline(time.Now().Add(t.Timeout))
 	err := secure.Handshake()

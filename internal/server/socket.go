@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"net"
+	"os"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -96,6 +97,7 @@ type socket struct {
 	// does not block either. It is set once, by the reader goroutine.
 	tls    atomic.Pointer[tls.Conn]
 	sealed sealed
+	source source
 
 	// The results of the raw calls; their closures are made once, not per call. Reading belongs to
 	// the reader goroutine, writing to the goroutine that the outbox of the client lets write.
@@ -120,7 +122,7 @@ func newSocket(nc net.Conn) *socket {
 			s.raw = raw
 		}
 	}
-	s.sealed.Conn = nc
+	s.sealed.Conn, s.source.Conn = nc, nc
 	s.read.fn = s.tryRead
 	s.write.fn = s.tryWrite
 	return s
@@ -129,7 +131,7 @@ func newSocket(nc net.Conn) *socket {
 // listen reads until turn, which is called for whatever has come, says that it wants nothing more. Else turn tells how many bytes the next operation
 // needs, and whether the client waits for something: what is written then shows if the client has gone meanwhile.
 func (s *socket) listen(in *input, want int, turn func() (want int, owed, ok bool)) error {
-	if s.tls.Load() != nil || s.raw == nil {
+	if s.raw == nil {
 		for ok := true; ok; {
 			if err := s.fill(in, want); err != nil {
 				return err
@@ -138,36 +140,71 @@ func (s *socket) listen(in *input, want int, turn func() (want int, owed, ok boo
 		}
 		return nil
 	}
-	var r rawio.Receiver
+	r, secure := &s.source, s.tls.Load()
 	if err := s.raw.Control(r.Prepare); err != nil {
 		return err
 	}
 	// All turns are within one raw read. Each read of its own would first forget that something has come, and so have to try.
 	var failed error
 	err := s.raw.Read(func(fd uintptr) (done bool) {
-		for {
-			n, more, err := r.Receive(fd, in.space(want))
-			if err != nil {
+		r.fd, r.polling, r.more = fd, true, true
+		defer func() { r.polling = false }()
+		for r.more || secure != nil { // TLS may have buffered further records.
+			n, err := r.readThrough(secure, in.space(want))
+			if n == 0 && err == errDrained {
+				break
+			}
+			if n == 0 {
 				failed = err
 				return true
 			}
 			in.n += n
-			if n > 0 {
-				var owed, ok bool
-				if want, owed, ok = turn(); !ok {
-					return true
-				}
-				more = more || !owed
+			var owed, ok bool
+			if want, owed, ok = turn(); !ok {
+				return true
 			}
-			if !more {
-				if in.n == 0 {
-					in.release()
-				}
-				return false
-			}
+			r.more = r.more || !owed
 		}
+		if in.n == 0 {
+			in.release()
+		}
+		return false
 	})
 	return cmp.Or(err, failed)
+}
+
+// source is the reading side of a socket, below TLS if there is any. Only the reader goroutine uses it.
+type source struct {
+	net.Conn
+	rawio.Receiver
+
+	polling bool // listen waits for the socket, so Read must not
+	fd      uintptr
+	more    bool // the socket may have data
+}
+
+// errDrained says that the socket is empty. It is a temporary net.Error, so TLS keeps a partial record for the next read.
+var errDrained = os.ErrDeadlineExceeded
+
+func (s *source) Read(p []byte) (n int, err error) {
+	if !s.polling {
+		return s.Conn.Read(p)
+	}
+	if s.more {
+		n, s.more, err = s.Receive(s.fd, p)
+	}
+	if n == 0 && err == nil {
+		err = errDrained
+	}
+	return n, err
+}
+
+// readThrough reads plaintext. secure is nil without TLS.
+func (s *source) readThrough(secure *tls.Conn, p []byte) (int, error) {
+	if secure != nil {
+		return secure.Read(p)
+	}
+	return s.Read(p)
 }
 
 // fill reads something into the input, which shall have room for want bytes in all.

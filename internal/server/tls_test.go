@@ -194,3 +194,27 @@ func TestTLSLateReader(t *testing.T) {
 		got += n
 	}
 }
+
+// trickle writes a few bytes at a time, so that the server finds its socket empty in the middle of TLS records.
+type trickle struct{ net.Conn }
+
+func (trickle) Dial(network, address string) (net.Conn, error) {
+	nc, err := net.Dial(network, address)
+	return trickle{nc}, err
+}
+
+func (c trickle) Write(p []byte) (int, error) {
+	for _, part := range [][]byte{p[:3], p[3 : len(p)-1], p[len(p)-1:]} {
+		if _, err := c.Conn.Write(part); err != nil {
+			return 0, err
+		}
+		time.Sleep(200 * time.Microsecond)
+	}
+	return len(p), nil
+}
+
+func TestTLSRecordsArriveInPieces(t *testing.T) {
+	ca := newAuthority(t)
+	s := start(t, Options{TLS: &TLS{Config: ca.server(t), Timeout: wait}})
+	exchange(t, connectTo(t, s, ca.trust(), nats.SetCustomDialer(trickle{})))
+}

@@ -3,7 +3,6 @@ package peer
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -257,7 +256,7 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		if cfg.ServerName == "" {
 			cfg.ServerName, _, _ = net.SplitHostPort(tg.address)
 		}
-		conn = tls.Client(conn, cfg)
+		conn = dialTLS(conn, cfg)
 	}
 	conn.SetDeadline(time.Now().Add(helloTimeout))
 	if err := writeHello(conn, t.helloTo(tg.address, lane)); err != nil {

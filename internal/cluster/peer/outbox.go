@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/sys/loop"
-	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
 
 // outbox is what waits to be sent on one lane. While no connection is up nothing is taken.
@@ -19,12 +18,12 @@ type outbox struct {
 
 	mu      sync.Mutex
 	open    bool
-	buf     []byte      // frames
-	spare   []byte      // a buffer to use next
-	rest    []byte      // taken, and not written yet
-	writing bool        // somebody writes
-	epoch   uint64      // raised with each connection: a writer of an older one has no say
-	plain   *rawio.Conn // the connection, if it can be written without blocking
+	buf     []byte    // frames
+	spare   []byte    // a buffer to use next
+	rest    []byte    // taken, and not written yet; empty but not nil if the connection holds it, see tryWriter
+	writing bool      // somebody writes
+	epoch   uint64    // raised with each connection: a writer of an older one has no say
+	plain   tryWriter // the connection, if it can be written without blocking
 
 	frames, bytes int64 // see Traffic
 
@@ -46,7 +45,7 @@ func (o *outbox) begin(conn net.Conn) bool {
 		return false
 	}
 	o.open = true
-	o.plain, _ = conn.(*rawio.Conn)
+	o.plain, _ = conn.(tryWriter)
 	return true
 }
 
@@ -117,7 +116,7 @@ func (o *outbox) signal() { loop.Wake(o.wake) }
 func (o *outbox) flush() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.open || o.writing || len(o.rest) > 0 || len(o.buf) == 0 {
+	if !o.open || o.writing || o.rest != nil || len(o.buf) == 0 {
 		return // Who writes now, or is about to, writes this too.
 	}
 	epoch, plain := o.epoch, o.plain
@@ -167,9 +166,9 @@ func (o *outbox) write(conn net.Conn) error {
 	}
 	o.writing = true
 	defer func() { o.writing = false }()
-	for len(o.rest) > 0 || len(o.buf) > 0 {
+	for o.rest != nil || len(o.buf) > 0 {
 		out := o.rest
-		if o.rest = nil; len(out) == 0 {
+		if o.rest = nil; out == nil {
 			out = o.swap()
 		}
 		o.mu.Unlock()

@@ -2,6 +2,10 @@ package peer
 
 import (
 	"bufio"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/binary"
 	"net"
 	"sync"
@@ -39,6 +43,54 @@ func TestOutboxKeepsOrderWhoeverWrites(t *testing.T) {
 	if conn == nil {
 		t.Fatal("a TCP connection is not taken for a plain socket")
 	}
+	testOutboxOrder(t, conn, far)
+}
+
+func TestOutboxKeepsOrderOverTLS(t *testing.T) {
+	conn, far := secureLoopback(t)
+	testOutboxOrder(t, conn, far)
+}
+
+// TLS accepts a whole frame although the socket takes only a part. The rest must not wait for another frame.
+func TestOutboxDrainsEncryptedBacklog(t *testing.T) {
+	conn, far := secureLoopback(t)
+	o := newOutbox(1 << 20)
+	o.begin(conn)
+	frames := 0
+	for ; o.rest == nil; frames++ {
+		if frames == 10_000 {
+			t.Fatal("the socket is never full")
+		}
+		o.append(KindFirst, func(b []byte) []byte { return append(b, make([]byte, 5000)...) })
+		o.flush()
+	}
+	<-o.wake
+	go o.write(conn)
+	far.SetReadDeadline(time.Now().Add(30 * time.Second))
+	for r := bufio.NewReader(far); frames > 0; frames-- {
+		if _, _, err := readFrame(r, frameBytesMax); err != nil {
+			t.Fatalf("%d frames are missing: %v", frames, err)
+		}
+	}
+}
+
+func secureLoopback(t *testing.T) (near, far net.Conn) {
+	public, key, _ := ed25519.GenerateKey(nil)
+	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	near, far = loopback(t)
+	server := tls.Server(far, &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}})
+	go server.Handshake()
+	near = dialTLS(rawio.Wrap(near), &tls.Config{InsecureSkipVerify: true})
+	if _, err := near.Write(nil); err != nil {
+		t.Fatal(err)
+	}
+	return near, server
+}
+
+func testOutboxOrder(t *testing.T, conn, far net.Conn) {
 	o := newOutbox(1 << 20)
 	if !o.begin(conn) {
 		t.Fatal("begin")
