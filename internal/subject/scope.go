@@ -50,6 +50,8 @@ func (s Scope) Selection() Selection {
 func parseClause(clause string) (sel Selection) {
 	for word := range strings.SplitSeq(clause, " ") {
 		switch {
+		case strings.HasPrefix(word, "-"+anyCaseMark) && Valid(word[len("-"+anyCaseMark):]):
+			sel.Deny = append(sel.Deny, word[1:])
 		case len(word) < 2 || !Valid(word[1:]):
 		case word[0] == '+':
 			sel.Allow = append(sel.Allow, word[1:])

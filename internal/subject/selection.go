@@ -6,7 +6,7 @@ import "slices"
 // are never modified, so selections may share them.
 type Selection struct {
 	Allow []string `json:"allow"`
-	Deny  []string `json:"deny,omitempty"`
+	Deny  []string `json:"deny,omitempty"` // see AnyCase
 }
 
 // selectionMax bounds the allowed patterns of an intersection, whose number can be the product of those of its
@@ -15,8 +15,8 @@ const selectionMax = 4096
 
 // Has reports whether the selection contains a literal subject.
 func (s Selection) Has(subject string) bool {
-	match := func(pattern string) bool { return Match(pattern, subject) }
-	return slices.ContainsFunc(s.Allow, match) && !slices.ContainsFunc(s.Deny, match)
+	return slices.ContainsFunc(s.Allow, func(allowed string) bool { return Match(allowed, subject) }) &&
+		!anyDenied(s.Deny, subject, func(subject, denied string) bool { return Match(denied, subject) })
 }
 
 // Covers reports whether one allowed pattern contains the given one, and no denied pattern overlaps it.
@@ -26,12 +26,12 @@ func (s Selection) Covers(pattern string) bool {
 
 // Denies reports whether a denied pattern matches any subject of the given one.
 func (s Selection) Denies(pattern string) bool {
-	return slices.ContainsFunc(s.Deny, func(denied string) bool { return Overlap(pattern, denied) })
+	return anyDenied(s.Deny, pattern, Overlap)
 }
 
 // Empty reports whether each allowed pattern is contained in a denied one.
 func (s Selection) Empty() bool {
-	return !slices.ContainsFunc(s.Allow, func(allowed string) bool { return !within(allowed, s.Deny) })
+	return !slices.ContainsFunc(s.Allow, func(allowed string) bool { return !anyDenied(s.Deny, allowed, Subset) })
 }
 
 func within(pattern string, list []string) bool {

@@ -3,6 +3,7 @@ package subject
 import (
 	"hash/fnv"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"weak"
 )
@@ -14,6 +15,7 @@ const FewPatterns = 8
 // immutable. An empty list matches nothing. The list may exclude patterns; see Selection.Filters.
 type Set struct {
 	excluded *Set
+	anyCase  *Set // matches the subject in lowercase; see AnyCase
 	few      []string
 	many     *compiled
 }
@@ -39,6 +41,23 @@ func NewSet(patterns []string) Set {
 }
 
 func newSet(patterns []string) Set {
+	if !slices.ContainsFunc(patterns, isAnyCase) {
+		return newExactSet(patterns)
+	}
+	var exact, lower []string
+	for _, p := range patterns {
+		if isAnyCase(p) {
+			lower = append(lower, p[len(anyCaseMark):])
+		} else {
+			exact = append(exact, p)
+		}
+	}
+	s, anyCase := newExactSet(exact), newExactSet(lower)
+	s.anyCase = &anyCase
+	return s
+}
+
+func newExactSet(patterns []string) Set {
 	if len(patterns) <= FewPatterns {
 		return Set{few: patterns}
 	}
@@ -65,6 +84,9 @@ func newSet(patterns []string) Set {
 func (s Set) Match(subject string) bool {
 	if s.excluded != nil && s.excluded.Match(subject) {
 		return false
+	}
+	if s.anyCase != nil && s.anyCase.Match(strings.ToLower(subject)) {
+		return true
 	}
 	if s.many != nil {
 		return s.many.trie.root.has(subject) // The trie never changes, so it needs no lock.

@@ -51,6 +51,9 @@ type Grant struct {
 	Keys   []string `json:"keys,omitempty"` // key filters; empty means all keys
 	Allow  Action   `json:"allow,omitempty"`
 	Deny   Action   `json:"deny,omitempty"`
+
+	// AnyCase makes a denial match buckets and keys without regard to case. A grant with it allows nothing.
+	AnyCase bool `json:"any_case,omitempty"`
 }
 
 // Check returns an error if the grant is malformed.
@@ -94,7 +97,11 @@ func (g *Grant) names(bucket string) bool {
 	if g.Bucket == bucket {
 		return true
 	}
-	matched, _ := path.Match(g.Bucket, bucket) // A malformed pattern matches nothing.
+	pattern := g.Bucket
+	if g.AnyCase {
+		pattern, bucket = strings.ToLower(pattern), strings.ToLower(bucket)
+	}
+	matched, _ := path.Match(pattern, bucket) // A malformed pattern matches nothing.
 	return matched
 }
 
@@ -113,7 +120,7 @@ func (l List) Keys(action Action, bucket string) (keys subject.Selection) {
 		case (g.Allow|g.Deny)&action == 0 || !g.names(bucket):
 		case g.Deny&action != 0:
 			keys.Deny = g.appendSubjects(keys.Deny)
-		default:
+		case !g.AnyCase:
 			keys.Allow = g.appendSubjects(keys.Allow)
 		}
 	}
@@ -126,6 +133,9 @@ func (g *Grant) appendSubjects(list []string) []string {
 	}
 	for _, filter := range g.Keys {
 		list = append(list, kv.Subject("*", filter))
+		if g.AnyCase { // The exact pattern stays, for servers that do not know this one.
+			list = append(list, subject.AnyCase(kv.Subject("*", filter)))
+		}
 	}
 	return list
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"regexp"
 	"strings"
 )
 
@@ -14,14 +15,25 @@ import (
 //	cleat.kv:allow:read:config
 //
 // Lists are joined with "+" because nsc splits tags at commas. The JWT library lowercases tags, so an uppercase letter in
-// a bucket or key is percent-encoded.
+// a bucket or key is percent-encoded. A denial ignores case, because it would otherwise protect nothing if its author did
+// not know that.
 const tagPrefix = "cleat.kv:"
+
+// nearGrant matches a tag that was probably meant as a grant. Ignoring it could leave the user unrestricted.
+var nearGrant = regexp.MustCompile(`(?i)^\W*(` + strings.Join([]string{
+	`cleat\.kv([^\w-]|$)`,                                         // a wrong separator or case
+	`cleat[\W_]*(kv\w?[\W_]*)?(allow|deny)([\W_]|$)`,              // a wrong prefix
+	`cleat[\W_]*kv[\W_]+(read|write|admin)[:+]`,                   // that, and no verdict
+	`[cleat]*[\W_]?[kv]{1,2}\W(allow|deny)\W(read|write|admin)\b`, // a misspelled or missing "cleat"
+}, "|") + `)`)
 
 // FromTags returns the grants among a JWT's tags, or nil if there are none.
 func FromTags(tags []string) (l List, err error) {
 	for _, tag := range tags {
 		text, ok := strings.CutPrefix(tag, tagPrefix)
-		if !ok {
+		if !ok && nearGrant.MatchString(tag) {
+			return nil, fmt.Errorf("tag %q: a grant must begin with %q", tag, tagPrefix)
+		} else if !ok {
 			continue
 		}
 		g, err := parseTag(text)
@@ -49,7 +61,7 @@ func parseTag(text string) (g Grant, err error) {
 		g.Allow |= action
 	}
 	if fields[0] == "deny" {
-		g.Allow, g.Deny = 0, g.Allow
+		g.Allow, g.Deny, g.AnyCase = 0, g.Allow, true
 	}
 	if g.Bucket = fields[2]; len(fields) == 4 {
 		g.Keys = strings.Split(fields[3], "+")
