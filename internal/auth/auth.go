@@ -40,6 +40,8 @@ type Options struct {
 	TLSMap     bool              // The user is found in the client's certificate.
 	Operator   *Operator         // Users are those whose JWTs verify, and no others.
 
+	ExclusiveGrants bool // sets Rules.Exclusive for every user with grants
+
 	// Callout has a service decide. Then Accounts names all accounts there are. In operator mode it is nil: accounts
 	// say in their JWTs whether they have one.
 	Callout         *Callout
@@ -148,6 +150,7 @@ type proof struct {
 	port   Listener
 
 	presented string // By callout in operator mode: the JWT that the client came with.
+	claimed   string // By callout: the name or key that the client sent.
 }
 
 type kind uint8
@@ -244,7 +247,7 @@ func (a *Authenticator) entry(name, secret, account string, rules *Rules, types 
 		rules = a.opts.Defaults
 	}
 	account = cmp.Or(account, GlobalAccount)
-	perms, err := Compile(a.opts.Callout.guard(rules, name, account))
+	perms, err := a.compile(a.opts.Callout.guard(rules, name, account))
 	if err != nil {
 		return nil, fmt.Errorf("auth: user %q: %w", name, err)
 	}

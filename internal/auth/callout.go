@@ -50,7 +50,6 @@ type Answer struct {
 	User           string // The JWT of the user that the client becomes.
 	Refusal        string // In place of a user.
 	Signer, Behalf string // Who signed the answer, and the account that this is a signing key of, if it says so.
-	Sealed         bool   // Encrypted by the owner of XKey, who needs no other signature.
 }
 
 // Asker asks the service that a question names. Its errors are ErrViolation and ErrLate.
@@ -169,18 +168,19 @@ func (a *Authenticator) ask(c *Callout, r *Request, known Identity) (Identity, e
 	switch {
 	case err != nil:
 		return nobody, err
-	case !answer.Sealed && !c.signs(answer.Signer, answer.Behalf):
+	case !c.signs(answer.Signer, answer.Behalf):
 		return nobody, refuse("the callout response is signed by %s, which is not an authorized issuer", answer.Signer)
 	case answer.Refusal != "":
 		return nobody, refuse("the callout service refused the client: %s", answer.Refusal)
 	}
-	id, err := a.named(c, answer, r.Remote, r.Type)
+	claimed := cmp.Or(r.NKey, r.User)
+	id, err := a.named(c, answer, claimed, r.Remote, r.Type)
 	if err != nil {
 		return nobody, err
 	}
-	id.Claimed = id.User == "" && cmp.Or(r.NKey, r.User) != ""
+	id.Claimed = id.User == "" && claimed != ""
 	id.User = cmp.Or(id.User, q.User)
-	id.proof = proof{kind: byCallout, name: answer.User, secret: c.settings()}
+	id.proof = proof{kind: byCallout, name: answer.User, secret: c.settings(), claimed: claimed}
 	if known.proof.kind == byJWT {
 		id.proof.presented = known.proof.name
 	}
@@ -188,7 +188,7 @@ func (a *Authenticator) ask(c *Callout, r *Request, known Identity) (Identity, e
 }
 
 // named is the identity that a service gives with a user's JWT.
-func (a *Authenticator) named(c *Callout, answer *Answer, addr netip.Addr, ctype string) (id Identity, err error) {
+func (a *Authenticator) named(c *Callout, answer *Answer, claimed string, addr netip.Addr, ctype string) (id Identity, err error) {
 	user, err := jwt.DecodeUserClaims(answer.User)
 	switch {
 	case err != nil:
@@ -196,7 +196,8 @@ func (a *Authenticator) named(c *Callout, answer *Answer, addr netip.Addr, ctype
 	case user.Subject != answer.Key:
 		return id, refuse("the callout response is for user %s, expected %s", user.Subject, answer.Key)
 	case a.opts.Operator == nil:
-		return a.placed(c, user, addr, ctype)
+		id, err = a.placed(c, user, addr, ctype)
+		return withStableOwner(id, user, claimed), err
 	}
 	owner := user.Issuer
 	if user.IssuerAccount != "" {
@@ -209,7 +210,7 @@ func (a *Authenticator) named(c *Callout, answer *Answer, addr netip.Addr, ctype
 		return id, fmt.Errorf("%w (user issued by the callout service)", err)
 	}
 	id.User, id.callout = calloutName(user, id.Permissions), nil
-	return id, nil
+	return withStableOwner(id, user, claimed), nil
 }
 
 // placed is named without operator mode: the service signs users for all accounts of the configuration, and says by
@@ -236,7 +237,7 @@ func (a *Authenticator) placed(c *Callout, user *jwt.UserClaims, addr netip.Addr
 	if err != nil {
 		return id, refuse("the callout user has invalid grants: %v", err)
 	}
-	perms, err := Compile(c.guard(rules, "", user.Audience))
+	perms, err := a.compile(c.guard(rules, "", user.Audience))
 	if err != nil {
 		return id, refuse("the callout user has invalid permissions: %v", err)
 	}
@@ -267,7 +268,7 @@ func (a *Authenticator) renewCallout(old Identity) (id Identity, ok bool) {
 	if err != nil {
 		return id, false
 	}
-	if id, err = a.named(c, &Answer{Key: user.Subject, User: p.name}, p.addr, p.ctype); err != nil {
+	if id, err = a.named(c, &Answer{Key: user.Subject, User: p.name}, p.claimed, p.addr, p.ctype); err != nil {
 		return id, false
 	}
 	id.User, id.Claimed, id.proof = old.User, old.Claimed, p

@@ -1,6 +1,10 @@
 package auth
 
 import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -28,7 +32,7 @@ func WithGrants(r *Rules, grants grant.List) *Rules {
 		with.Publish.Allow = grantsOnlyPublish
 	}
 	if a := with.Subscribe.Allow; a != nil && len(a) == 0 {
-		with.Subscribe.Allow = grantsOnlySubscribe
+		with.Subscribe.Allow, with.NoSubscribe = grantsOnlySubscribe, true
 	}
 	with.Grants = grants
 	return &with
@@ -48,13 +52,73 @@ func userRules(user *jwt.UserClaims, defaults *Rules) (*Rules, error) {
 	return rules, nil
 }
 
-// calloutName returns the name of a user that a callout service has admitted. Replies and consumers are owned by user
-// name, so a nameless user with grants gets its public key as its name.
+// calloutName returns the name of a user that a callout service has admitted. Replies are addressed by user name, so a
+// nameless user with grants gets its public key as its name.
 func calloutName(user *jwt.UserClaims, p *Permissions) string {
 	if user.Name == "" && p.Grants() != nil {
 		return user.Subject
 	}
 	return user.Name
+}
+
+// withStableOwner lets a nameless callout user with grants keep its consumers, although its key changes with every
+// connection. The client's claimed name is not verified, so the owner also depends on the permissions that the service
+// has given.
+func withStableOwner(id Identity, user *jwt.UserClaims, claimed string) Identity {
+	if user.Name == "" && id.Permissions.Grants() != nil {
+		p := *id.Permissions
+		p.rules.Owner = "callout:" + claimed + ":" + p.Digest()
+		id.Permissions = &p
+	}
+	return id
+}
+
+// compile is Compile with the server's settings for grants.
+func (a *Authenticator) compile(r *Rules) (*Permissions, error) {
+	if r != nil && r.Grants != nil && a.opts.ExclusiveGrants {
+		exclusive := *r
+		exclusive.Exclusive, r = true, &exclusive
+	}
+	return Compile(r)
+}
+
+// Digest is equal for users who have the same grants and subject permissions, in any order. It is empty without grants.
+func (p *Permissions) Digest() string {
+	if p.Grants() == nil {
+		return ""
+	}
+	return p.digest()
+}
+
+// digest is stored in consumers as part of Rules.Owner, so its encoding must not change.
+func (r *Rules) digest() string {
+	set := func(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
+	var grants []string
+	for _, g := range r.Grants {
+		grants = append(grants, fmt.Sprintf("%s %q %d %d", g.Bucket, set(g.Keys), g.Allow, g.Deny))
+	}
+	h := sha256.New()
+	for _, list := range [][]string{grants, r.Publish.Allow, r.Publish.Deny, r.Subscribe.Allow, r.Subscribe.Deny} {
+		h.Write(fmt.Appendf(nil, "%q", set(list)))
+	}
+	return hex.EncodeToString(h.Sum(nil)[:16])
+}
+
+// Lookup returns the permissions of a configured user. gone is true if nobody can log in to the account by that name,
+// which is never certain with JWTs or a callout.
+func (a *Authenticator) Lookup(account, user string) (p *Permissions, gone bool) {
+	if e := cmp.Or(a.users[user], a.keys[user]); e != nil && e.account == account && a.opts.Callout.of(user, account) == nil {
+		return e.perms, false
+	}
+	return nil, a.opts.Operator == nil && a.opts.Callout == nil
+}
+
+// Granted returns the compiled grants, or nil if the user has only subject permissions.
+func (p *Permissions) Granted() *grant.Index {
+	if p == nil {
+		return nil
+	}
+	return p.granted
 }
 
 // Grants returns the user's grants, or nil if the user has only subject permissions.
@@ -86,7 +150,18 @@ func IsInbox(subj string) bool { return strings.HasPrefix(subj, "_INBOX") }
 
 // MentionsBuckets reports whether any entry of the publish permissions is Governed.
 func (p *Permissions) MentionsBuckets() bool {
-	return p != nil && (slices.ContainsFunc(p.rules.Publish.Allow, Governed) || slices.ContainsFunc(p.rules.Publish.Deny, Governed))
+	return p != nil && (p.allowsGoverned || p.deniesGoverned)
+}
+
+// DeniesBuckets reports whether any entry of the deny list for publishing is Governed.
+func (p *Permissions) DeniesBuckets() bool { return p != nil && p.deniesGoverned }
+
+// OpensBuckets reports whether entries of the allow list can give a user with grants access to buckets.
+func (p *Permissions) OpensBuckets() bool { return p.HasAllowList() && !p.rules.Exclusive }
+
+// ListsSubscription reports whether a user with grants could make a subscription without them.
+func (p *Permissions) ListsSubscription(subj, queue string) bool {
+	return !p.rules.NoSubscribe && p.lists.CanSubscribe(subj, queue)
 }
 
 // HasAllowList reports whether publishing is limited to listed subjects.

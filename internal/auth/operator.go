@@ -164,7 +164,7 @@ func (a *Authenticator) jwtIdentity(token string, user *jwt.UserClaims, account 
 		return Identity{}, errors.New("a scoped signing key cannot issue grants, because they would exceed its scope")
 	}
 	callout := accountCallout(account)
-	perms, err := Compile(callout.guard(rules, user.Subject, account.Subject))
+	perms, err := a.compile(callout.guard(rules, user.Subject, account.Subject))
 	if err != nil {
 		return Identity{}, err
 	}

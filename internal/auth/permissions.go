@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/auth/grant"
@@ -16,6 +17,11 @@ type Rules struct {
 	Subscribe Subjects // An entry may be "subject queue"; the queue may have wildcards too.
 	Responses *Responses
 	Grants    grant.List // see WithGrants
+
+	// The remaining fields apply only with Grants.
+	Exclusive   bool   `json:",omitempty"` // the subject permissions open no bucket
+	NoSubscribe bool   `json:",omitempty"` // Subscribe.Allow is a placeholder for an empty list
+	Owner       string `json:",omitempty"` // if set, replaces the user's name as the owner of consumers
 }
 
 // Subjects is a pair of lists: with an allow list only what it covers is allowed, and what the
@@ -45,7 +51,11 @@ type Permissions struct {
 	subAllow  []subEntry
 	subDeny   []subEntry
 	responses *Responses
-	lists     *Permissions // these permissions without the grants; nil if there are no grants
+	lists     *Permissions  // these permissions without the grants; nil if there are no grants
+	granted   *grant.Index  // nil if there are no grants
+	digest    func() string // likewise
+
+	allowsGoverned, deniesGoverned bool // a publish entry is Governed
 }
 
 // subEntry is one entry of a subscribe list. An entry with an empty queue is not specific to a queue group.
@@ -74,9 +84,11 @@ func Compile(r *Rules) (*Permissions, error) {
 	if p.responses != nil && p.pubAllow == nil {
 		p.pubAllow = new(subject.Trie[bool])
 	}
+	p.allowsGoverned, p.deniesGoverned = slices.ContainsFunc(r.Publish.Allow, Governed), slices.ContainsFunc(r.Publish.Deny, Governed)
 	if r.Grants != nil {
 		lists := *p
 		lists.rules.Grants, p.lists = nil, &lists
+		p.granted, p.digest = grant.NewIndex(r.Grants), sync.OnceValue(p.rules.digest)
 	}
 	return p, nil
 }

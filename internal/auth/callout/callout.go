@@ -203,8 +203,7 @@ func (s *Service) read(q *auth.Question, self, user string, data []byte) (*auth.
 	if len(data) == 0 {
 		return nil, fmt.Errorf("refused without a reason")
 	}
-	sealed := q.XKey != "" && !bytes.HasPrefix(data, []byte(jwtPrefix))
-	if sealed {
+	if q.XKey != "" && !bytes.HasPrefix(data, []byte(jwtPrefix)) {
 		var err error
 		if data, err = s.xkey.Open(data, q.XKey); err != nil {
 			return nil, fmt.Errorf("decryption failed: %w", err)
@@ -224,7 +223,7 @@ func (s *Service) read(q *auth.Question, self, user string, data []byte) (*auth.
 	case c.Audience != self:
 		return nil, fmt.Errorf("the response is for server %s, expected %s", c.Audience, self)
 	}
-	return &auth.Answer{Key: user, User: c.Jwt, Refusal: c.Error, Signer: c.Issuer, Behalf: c.IssuerAccount, Sealed: sealed}, nil
+	return &auth.Answer{Key: user, User: c.Jwt, Refusal: c.Error, Signer: c.Issuer, Behalf: c.IssuerAccount}, nil
 }
 
 // clientTLS tells of a client's certificates: those that were verified, else those that it has shown.

@@ -116,7 +116,7 @@ func TestAnswers(t *testing.T) {
 				t.Errorf("%s: %v", tc.name, err)
 			}
 		case tc.err == "":
-			if err != nil || a.Refusal != "no" || a.Signer != d.id || a.Sealed {
+			if err != nil || a.Refusal != "no" || a.Signer != d.id {
 				t.Errorf("%s: %+v, %v", tc.name, a, err)
 			}
 		case !errors.Is(err, auth.ErrViolation) || !strings.Contains(err.Error(), tc.err):
@@ -157,7 +157,7 @@ func TestEncryption(t *testing.T) {
 		m.Respond(nil, answer)
 	})
 	for _, seal = range []bool{true, false} {
-		if a, err := d.ask(time.Minute, xkey); err != nil || a.Sealed != seal {
+		if a, err := d.ask(time.Minute, xkey); err != nil || a.Signer != d.id {
 			t.Errorf("sealed %v: %+v, %v", seal, a, err)
 		}
 	}
