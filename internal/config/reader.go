@@ -48,12 +48,17 @@ type value struct {
 	raw      any // string, bool, int64, float64, time.Time, []any or map[string]any
 	at       place
 	variable bool // referred to elsewhere as $key
+
+	overridden []value // earlier fields of the same name; known only in grants, see recoverOverridden
 }
 
 // newValue unwraps what the parser gives. Values of variables come wrapped twice; the outer place,
 // where the variable is used, is the one a user looks for.
 func newValue(key string, v any, parent place) value {
 	out := value{key: key, raw: v, at: parent}
+	if o, ok := v.(overriding); ok {
+		out.overridden = o.earlier
+	}
 	for first := true; ; first = false {
 		p, ok := out.raw.(placed)
 		if !ok {
@@ -128,7 +133,8 @@ type reader struct {
 	misuses  []problem // accepted by nats-server with a warning; -t refuses them
 	warnings []problem // known, and without effect in this server
 
-	splitStores []string // see Config.SplitStore
+	splitStores    []string // see Config.SplitStore
+	repeatsUnknown bool     // recoverOverridden has failed
 }
 
 // fail notes an error at v.

@@ -34,10 +34,7 @@ type source struct {
 	read   bool
 }
 
-var (
-	commentSyntax = regexp.MustCompile(`(?m)(^|\s)(#|//).*$`)
-	includeSyntax = regexp.MustCompile(`(?i)(?:^|[\s{,;])include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)`)
-)
+var commentSyntax = regexp.MustCompile(`(?m)(^|\s)(#|//).*$`)
 
 // readSources reads a configuration file and all files that it includes. It skips unreadable files, because the parser
 // reports them later.
@@ -55,9 +52,9 @@ func readSources(path string) ([]source, error) {
 			return nil, fmt.Errorf("%s: the file is in UTF-16: save it as UTF-8", f.path)
 		}
 		files[i] = f
-		for _, m := range includeSyntax.FindAllStringSubmatch(commentSyntax.ReplaceAllString(f.text, ""), -1) {
+		for _, m := range tokenSyntax.FindAllStringSubmatch(f.text, -1) {
 			next := filepath.Join(filepath.Dir(f.path), strings.Trim(m[1], `"'`))
-			if !slices.ContainsFunc(files, func(f source) bool { return f.path == next }) {
+			if m[1] != "" && !slices.ContainsFunc(files, func(f source) bool { return f.path == next }) {
 				files = append(files, source{path: next})
 			}
 		}
