@@ -64,6 +64,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatdiskfull
+      - alert: CleatReloadRejected
+        expr: cleat_config_reload_rejected == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} rejected its new configuration"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatreloadrejected
       - alert: CleatSlowWrites
         expr: histogram_quantile(0.99, sum by (le) (rate(kv_op_seconds_bucket{op="put"}[5m]))) > 0.25
         for: 5m

@@ -64,6 +64,16 @@ tests:
         exp_samples:
           - { labels: '{alertname="CleatDiskFull"}', value: 1 }
           - { labels: '{alertname="CleatDiskSpaceLow"}', value: 1 }
+  - name: a reload was rejected
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x10' }
+      - { series: 'cleat_config_reload_rejected', values: '1x10' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="CleatReloadRejected"}', value: 1 }
   - name: a replica has stopped and a bucket is lost
     interval: 30s
     input_series:

@@ -4,7 +4,6 @@
 //
 //	```sh                     commands that must all succeed
 //	```sh & Server is ready   a background command; the test waits until it prints the text after each &
-//	```sh on n1 n2            commands to run on each of these machines; see machines_test.go
 //	```output                 lines that the previous commands must have printed; "..." matches anything
 //	```conf server.conf       a file to create with that name
 //
@@ -58,6 +57,9 @@ func TestGuide(t *testing.T) {
 			if strings.Contains(string(text), "\nnats-server ") {
 				r.installReference()
 			}
+			if strings.Contains(string(text), " ssh ") {
+				r.installHosts()
+			}
 			for _, b := range r.withPython(blocks) {
 				r.follow(b)
 			}
@@ -109,7 +111,7 @@ type reader struct {
 	env     []string
 	printed string // by the last commands
 
-	machines map[string]string // root directories, by name
+	hosts string // the directory of the simulated hosts; see machines_test.go
 }
 
 func newReader(t *testing.T) *reader {
@@ -117,7 +119,7 @@ func newReader(t *testing.T) *reader {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &reader{t: t, dir: t.TempDir(), machines: map[string]string{}}
+	r := &reader{t: t, dir: t.TempDir()}
 	if r.shift, err = port.Shift(usual...); err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +129,7 @@ func newReader(t *testing.T) *reader {
 case "$1 $*" in
 "server "*" -c "*) ;;
 "server "*) shift; set -- server -p %d -m %d "$@" ;;
-"dev "*) shift; set -- dev --port %[1]d "$@" ;;
+"dev "* | "init "*) command=$1; shift; set -- $command --port %[1]d "$@" ;;
 esac
 exec %[3]q "$@"
 `, 4222+r.shift, 8222+r.shift, exe)
@@ -181,7 +183,7 @@ func (r *reader) write(name, text string) {
 
 func (r *reader) follow(b block) {
 	r.t.Helper()
-	b.text = onLoopback(r.shifted(b.text))
+	b.text = r.onLoopback(r.shifted(b.text))
 	switch {
 	case b.language == "output":
 		if !printed(b.text, r.printed) {
@@ -189,10 +191,6 @@ func (r *reader) follow(b block) {
 		}
 	case b.language != "sh":
 		r.write(b.rest, b.text)
-	case strings.HasPrefix(b.rest, "on "):
-		for _, name := range strings.Fields(b.rest)[1:] {
-			r.runOn(name, b)
-		}
 	case strings.HasPrefix(b.rest, "&"):
 		r.begin(b, strings.Split(strings.TrimSpace(b.rest[1:]), " & "))
 	default:
