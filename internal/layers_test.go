@@ -87,15 +87,15 @@ const policy = `
 	kv < natskv < httpapi < node;
 
 	# Tools.
-	natskv < cli/kvclient;
-	cli/kvclient, sys/child < cli/lock < cmd/cleat;
+	natskv < natskv/lock < cli/kvclient;
+	natskv/lock, cli, sys/child < cli/job < cmd/cleat;
 	wal, stream, ENGINES < cli/inspect;
-	kv, config < cli;
+	natskv, config < cli;
 	cli, deploy < cli/setup < cmd/cleat;
 	kv, sys/escape < cli/keyfile;
 	cli, cli/keyfile, jetstream/backup < cli/kvclient < cli/adopt;
 	sys/child < cli/adopt;
-	cli/kvclient, cli/lock < cli/backup < cmd/cleat;
+	cli/kvclient < cli/backup < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;
 	config, sys/escape < node/logging, cli;
 	sys/escape < monitor;

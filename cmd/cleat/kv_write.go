@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -53,7 +52,7 @@ func argument(args []string, i int) *string {
 
 // write is what put, create and update do: get the bucket and the value, store it, show it.
 func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSource, arg *string,
-	store func(jetstream.KeyValue, []byte) (uint64, error)) error {
+	store func(*kvclient.Writer, []byte) (uint64, error)) error {
 	kv, err := r.Writable(ctx, bucket)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
@@ -86,7 +85,7 @@ Without a value, or with "-", the value is read from standard input.`,
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			return r.write(ctx, args[0], args[1], &v, argument(args, 2),
-				func(kv jetstream.KeyValue, value []byte) (uint64, error) {
+				func(kv *kvclient.Writer, value []byte) (uint64, error) {
 					return kv.Put(ctx, args[1], value)
 				})
 		}),
@@ -105,7 +104,7 @@ func (k *kvCommand) createCommand() *cobra.Command {
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			return r.write(ctx, args[0], args[1], &v, argument(args, 2),
-				func(kv jetstream.KeyValue, value []byte) (uint64, error) {
+				func(kv *kvclient.Writer, value []byte) (uint64, error) {
 					return kv.Create(ctx, args[1], value)
 				})
 		}),
@@ -136,7 +135,7 @@ func (k *kvCommand) updateCommand() *cobra.Command {
 				return err
 			}
 			return r.write(ctx, args[0], args[1], &v, argument(args[:last], 2),
-				func(kv jetstream.KeyValue, value []byte) (uint64, error) {
+				func(kv *kvclient.Writer, value []byte) (uint64, error) {
 					return kv.Update(ctx, args[1], value, revision)
 				})
 		}),
@@ -183,7 +182,7 @@ deletes them. Watchers see each delete. Keys that are written after the count ar
 				return r.deleteKeys(ctx, args[0], args[1], force)
 			}
 			return r.mark(ctx, args[0], args[1], force, "DELETE", "Delete key %s > %s?", "Skipping delete",
-				func(kv jetstream.KeyValue) error { return kv.Delete(ctx, args[1]) })
+				func(kv *kvclient.Writer) error { return kv.Delete(ctx, args[1]) })
 		}),
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "act without confirmation")
@@ -199,7 +198,7 @@ func (k *kvCommand) purgeCommand() *cobra.Command {
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			return r.mark(ctx, args[0], args[1], force, "PURGE", "Purge key %s > %s?", "Skipping purge",
-				func(kv jetstream.KeyValue) error { return kv.Purge(ctx, args[1]) })
+				func(kv *kvclient.Writer) error { return kv.Purge(ctx, args[1]) })
 		}),
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "act without confirmation")
@@ -209,7 +208,7 @@ func (k *kvCommand) purgeCommand() *cobra.Command {
 
 // mark asks, then writes a marker over a key.
 func (r *clientRun) mark(ctx context.Context, bucket, key string, force bool, op, question, skipped string,
-	write func(jetstream.KeyValue) error) error {
+	write func(*kvclient.Writer) error) error {
 	kv, err := r.Writable(ctx, bucket)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)

@@ -17,8 +17,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/job"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	"github.com/cleatkv/cleat/internal/cli/lock"
+	"github.com/cleatkv/cleat/internal/natskv/lock"
 	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
@@ -109,7 +110,7 @@ cleat lock <bucket> --list shows the bucket's locks with their holders, tokens a
 			}
 			code := 0
 			err = k.whileLocked(cmd, o, child.JobSignals, func(_ *clientRun, l *lock.Lock, signals <-chan os.Signal) (err error) {
-				if code, err = l.Run(exec.Command(args[2], args[3:]...), signals, linger); errors.As(err, new(*fs.PathError)) {
+				if code, err = job.Run(l, exec.Command(args[2], args[3:]...), signals, linger); errors.As(err, new(*fs.PathError)) {
 					return startError(args[2], err)
 				}
 				return err
@@ -140,7 +141,7 @@ type lockRecord struct {
 
 func listLocks(ctx context.Context, r *clientRun, args []string) error {
 	bucket := args[0]
-	locks, err := lock.List(ctx, r.Session, bucket)
+	locks, err := lock.List(ctx, r.API(), bucket)
 	switch {
 	case err != nil:
 		return kvclient.Explain(r.Explain(err), bucket, "")
@@ -187,12 +188,14 @@ func (k *client) whileLocked(cmd *cobra.Command, o lock.Options, handled []os.Si
 		defer signal.Stop(signals)
 		ctx, stop := signal.NotifyContext(ctx, child.StopSignals...)
 		defer stop()
-		l, err := lock.Acquire(ctx, r.Session, o)
+		l, err := r.Lock(ctx, o)
 		if err != nil {
 			return interrupted(ctx, kvclient.Explain(r.Explain(err), o.Bucket, o.Key))
 		}
 		signal.Notify(signals, handled...)
-		err = fn(r, l, signals)
+		if err = fn(r, l, signals); errors.Is(err, l.Err()) {
+			err = kvclient.Explain(err, o.Bucket, o.Key)
+		}
 		if failed := l.Release(); failed != nil && l.Err() == nil {
 			note(fmt.Sprintf("warning: could not release %s > %s, so it expires after its TTL: %v", o.Bucket, o.Key, failed))
 		}
@@ -230,7 +233,7 @@ With --observe and no value, it prints the value of the current leader and of ea
 				return cli.Usagef("--observe only watches the election, so it takes no value, --ttl, --wait or --no-wait")
 			case observe:
 				return k.run(func(ctx context.Context, r *clientRun, _ []string) error {
-					err := lock.Observe(ctx, r.Session, bucket, key, note, r.leaderPrinter(bucket, key))
+					err := lock.Observe(ctx, r.API(), bucket, key, note, r.leaderPrinter(bucket, key))
 					return kvclient.Explain(r.Explain(err), bucket, key)
 				})(cmd, nil)
 			case len(args) < 3:

@@ -19,7 +19,11 @@ import (
 	"golang.org/x/net/proxy"
 
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
+
+// Conn is the connection of a Session.
+type Conn = natskv.Conn
 
 // Session is a connection and what a command needs to know about it.
 type Session struct {
@@ -31,8 +35,8 @@ type Session struct {
 	Timeout time.Duration
 	Target  Target // for suggested commands
 
-	// denied is the last permission violation. The server reports it out of band, and the request that it concerns
-	// ends with a timeout (see ErrDenied); Explain puts the two together.
+	// denied is the last permission violation. The server reports it out of band, so a request that does not await
+	// it ends with a timeout; Explain puts the two together.
 	denied    atomic.Pointer[error]
 	tolerated sync.Map // see Tolerate
 }
@@ -45,15 +49,12 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 		return nil, err
 	}
 	s := &Session{
-		Conn:    new(Conn),
+		Conn:    &Conn{Movable: true},
 		Context: name,
 		URL:     firstOf(settings.URL, nats.DefaultURL),
 		Colors:  settings.ColorScheme,
 		Timeout: o.Timeout,
 		Target:  o.target(settings, name),
-	}
-	if settings.JSAPIPrefix != "" {
-		s.Conn.apiPrefix = strings.TrimSuffix(settings.JSAPIPrefix, ".") + "."
 	}
 	log = Escaping(log)
 	opts, err := settings.natsOptions()
@@ -67,7 +68,6 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	opts = append(opts, nats.SetCustomDialer(dialer), nats.Name(o.ConnectionName), nats.Timeout(o.Timeout), nats.MaxReconnects(-1),
 		nats.ErrorHandler(s.asyncError),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) {
-			s.Conn.disconnected()
 			if err != nil {
 				fmt.Fprintf(log, "cleat: disconnected: %s, will reconnect\n", message(err))
 			}
@@ -88,19 +88,22 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 		s.Conn.Close()
 		return nil, err
 	}
-	s.JS = awaitingJS{js, s.Conn}
+	s.JS = natskv.NewAPI(js, s.Conn)
 	return s, nil
 }
+
+// API returns the client core on this connection.
+func (s *Session) API() natskv.API { return natskv.APIOf(s.JS) }
 
 // Close ends the connection. Nothing is pending: every command waits for its answers.
 func (s *Session) Close() { s.Conn.Close() }
 
-func (s *Session) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
+func (s *Session) asyncError(_ *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, nats.ErrAuthorization) {
 		if !s.tolerates(err) {
 			s.denied.Store(&err) // First, so that Explain finds it when a wait ends.
 		}
-		s.Conn.deny(nc, err)
+		s.Conn.Deny(err)
 	}
 }
 
@@ -116,7 +119,7 @@ func (s *Session) tolerates(violation error) (found bool) {
 	return found
 }
 
-// Explain replaces a timeout, a closed connection or an incomplete batch with its cause, if the server has reported one
+// Explain replaces a timeout, a denial or a closed connection with its cause, if the server has reported one
 // separately.
 func (s *Session) Explain(err error) error {
 	last := s.Conn.LastError()
@@ -130,9 +133,10 @@ func (s *Session) Explain(err error) error {
 	}
 	denied := s.denied.Load()
 	if errors.Is(last, nats.ErrPermissionViolation) && !s.tolerates(last) {
-		denied = &last // The reply to a batch can overtake the call of asyncError.
+		denied = &last // A wait can notice it before asyncError is called.
 	}
-	if denied != nil && (ExitCode(err) == ExitUnavailable || isIncompleteBatch(err)) {
+	unexplained := errors.Is(err, natskv.ErrDenied) && !errors.As(err, new(*Error))
+	if denied != nil && (unexplained || ExitCode(err) == ExitUnavailable) {
 		return &Error{Code: ExitAuth, Err: *denied, Hints: []string{
 			"connect as a user with this permission: --user, --creds, --nkey or --context"}}
 	}
@@ -155,7 +159,7 @@ func (s *Session) awaitsServers(err error) bool {
 func connectError(err error, target string, asked bool) error {
 	e := &Error{Code: ExitUnavailable, Err: fmt.Errorf("cannot connect to %s: %w", config.RedactURL(target), err)}
 	switch {
-	case ExitCode(err) == ExitAuth:
+	case natskv.Denied(err):
 		e.Code = ExitAuth
 		e.Hints = []string{"authenticate with --user and --password, --token, --creds, --nkey or --context"}
 	case errors.As(err, new(*tls.CertificateVerificationError)):

@@ -1,17 +1,13 @@
 package cli
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"strings"
 
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
-
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Exit codes. Scripts depend on them: they are documented in docs/cli.md and do not change.
@@ -86,94 +82,25 @@ func ExitCode(err error) int {
 	if errors.As(err, &own) {
 		return own.Code
 	}
-	if api := apiError(err); api != nil {
-		return apiExitCode(api)
+	switch natskv.Classify(err) {
+	case natskv.ClassCanceled:
+		return ExitInterrupted
+	case natskv.ClassInvalid:
+		return ExitUsage
+	case natskv.ClassNotFound:
+		return ExitNotFound
+	case natskv.ClassConflict:
+		return ExitConflict
+	case natskv.ClassDenied:
+		return ExitAuth
+	case natskv.ClassFull, natskv.ClassUnavailable, natskv.ClassNoResponder, natskv.ClassNoReply:
+		return ExitUnavailable
 	}
-	for _, class := range errorClasses {
-		for _, known := range class.errors {
-			if errors.Is(err, known) {
-				return class.code
-			}
-		}
-	}
-	var dial *net.OpError
-	var name *net.DNSError
 	switch {
 	case err == nil:
 		return ExitOK
-	case strings.Contains(err.Error(), "nats: permissions violation: "): // nats.go keeps only the text of a refused direct get.
-		return ExitAuth
-	case errors.As(err, &dial), errors.As(err, &name):
+	case natskv.Unanswered(err): // The server ignored an extension request.
 		return ExitUnavailable
-	default:
-		return ExitGeneral
 	}
-}
-
-var errorClasses = []struct {
-	code   int
-	errors []error
-}{
-	{ExitInterrupted, []error{context.Canceled}},
-	{ExitNotFound, []error{
-		jetstream.ErrBucketNotFound, jetstream.ErrKeyNotFound, jetstream.ErrKeyDeleted,
-		jetstream.ErrNoKeysFound, jetstream.ErrStreamNotFound, jetstream.ErrMsgNotFound,
-	}},
-	{ExitConflict, []error{
-		jetstream.ErrBucketExists, jetstream.ErrKeyExists, jetstream.ErrStreamNameAlreadyInUse,
-	}},
-	{ExitUsage, []error{
-		jetstream.ErrInvalidKey, jetstream.ErrInvalidBucketName, jetstream.ErrHistoryTooLarge,
-	}},
-	{ExitAuth, []error{
-		nats.ErrAuthorization, nats.ErrAuthExpired, nats.ErrAuthRevoked, nats.ErrPermissionViolation,
-		nats.ErrAccountAuthExpired, nats.ErrNkeysNotSupported,
-	}},
-	{ExitUnavailable, []error{
-		nats.ErrNoServers, nats.ErrTimeout, nats.ErrNoResponders, nats.ErrConnectionClosed,
-		nats.ErrDisconnected, nats.ErrStaleConnection, nats.ErrNoStreamResponse,
-		nats.ErrMaxConnectionsExceeded, nats.ErrMaxAccountConnectionsExceeded,
-		jetstream.ErrNoStreamResponse, jetstream.ErrJetStreamNotEnabled,
-		context.DeadlineExceeded,
-	}},
-}
-
-// apiError is the server's answer behind an error, nil if there is none.
-func apiError(err error) *jetstream.APIError {
-	var js jetstream.JetStreamError
-	if errors.As(err, &js) {
-		return js.APIError()
-	}
-	return nil
-}
-
-// isIncompleteBatch reports whether the server missed some members of an atomic batch.
-func isIncompleteBatch(err error) bool {
-	api := apiError(err)
-	return api != nil && api.ErrorCode == batchIncomplete
-}
-
-const batchIncomplete jetstream.ErrorCode = 10176
-
-// nameInUseRestore is the refusal to restore a stream that is there.
-const nameInUseRestore jetstream.ErrorCode = 10130
-
-func apiExitCode(e *jetstream.APIError) int {
-	switch e.ErrorCode {
-	case jetstream.JSErrCodeStreamWrongLastSequence, jetstream.JSErrCodeStreamWrongLastSequenceConstant,
-		jetstream.JSErrCodeStreamNameInUse, nameInUseRestore:
-		return ExitConflict
-	case jetstream.JSErrCodeJetStreamNotEnabledForAccount:
-		return ExitAuth
-	}
-	switch e.Code {
-	case 404:
-		return ExitNotFound
-	case 401, 403:
-		return ExitAuth
-	case 408, 503:
-		return ExitUnavailable
-	default:
-		return ExitGeneral
-	}
+	return ExitGeneral
 }

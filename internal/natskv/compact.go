@@ -60,9 +60,7 @@ func (b *Bucket) purgeMarker(ctx context.Context, marker *Entry, now time.Time) 
 	if last, err := b.Last(ctx, marker.Key); err != nil || last.Exists() || last.Revision != marker.Revision {
 		return err
 	}
-	ctx, stop := await(ctx, b.js, "", "STREAM.PURGE."+b.Info.Config.Name)
-	defer stop()
-	return b.stream.Purge(ctx, jetstream.WithPurgeSubject(b.readPrefix+marker.Key), jetstream.WithPurgeSequence(below))
+	return b.js.Request(ctx, "STREAM.PURGE."+b.Info.Config.Name, jetstream.StreamPurgeRequest{Subject: b.readPrefix + marker.Key, Sequence: below}, nil)
 }
 
 // lockNeeds reports whether key is the guard or the queue of a lock that may be in use.

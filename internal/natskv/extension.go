@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
 )
@@ -17,33 +15,37 @@ import (
 // does. It wraps nats.ErrNoResponders.
 var errIgnored = fmt.Errorf("the server does not support cleat's API extensions: %w", nats.ErrNoResponders)
 
-// probePause is how long Request waits for a reply before each probe. The probes check whether the server is cleat.
+// probePause is how long Extension waits for a reply before each probe. The probes check whether the server is cleat.
 const probePause = 250 * time.Millisecond
 
-// Request sends a cleat-specific API request about a stream, and returns the reply. subject is relative to the API
-// prefix, and ctx must have a deadline.
+// Extension sends a cleat-specific API request about a stream, and is otherwise like Request.
 //
-// nats-server never answers such a request, which looks the same as a slow server. To tell the two apart, Request sends
+// nats-server never answers such a request, which looks the same as a slow server. To tell the two apart, Extension sends
 // a probe after a pause: the same request with a required API level that no server has. cleat rejects the probe
 // immediately and without any effect. If the probe gets no reply but a later stream info request does, the server is
 // not cleat, and the error wraps nats.ErrNoResponders.
-func Request(ctx context.Context, js jetstream.JetStream, prefix, subject, stream string, body []byte) ([]byte, error) {
-	trace := js.Options().ClientTrace
-	if trace != nil && trace.RequestSent != nil {
-		trace.RequestSent(prefix+subject, body)
+func (a API) Extension(ctx context.Context, subject, stream string, request, reply any) error {
+	m, err := a.send(ctx, subject, request, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
+		m, err := a.requestWithProbes(ctx, subject, stream, body)
+		if Classify(err) == ClassNoResponder && a.Request(ctx, "STREAM.INFO."+stream, nil, nil) == nil {
+			// The server may have started between the two requests.
+			if m, err = a.requestWithProbes(ctx, subject, stream, body); Classify(err) == ClassNoResponder {
+				err = errIgnored
+			}
+		}
+		return m, err
+	})
+	if err != nil {
+		return err
 	}
-	reply, err := requestWithProbes(ctx, js, prefix, subject, stream, body)
-	if err == nil && trace != nil && trace.ResponseReceived != nil {
-		trace.ResponseReceived(prefix+subject, reply, nil)
-	}
-	return reply, err
+	return DecodeReply(m.Data, reply)
 }
 
-func requestWithProbes(ctx context.Context, js jetstream.JetStream, prefix, subject, stream string, body []byte) ([]byte, error) {
-	nc := js.Conn()
+func (a API) requestWithProbes(parent context.Context, subject, stream string, body []byte) (*nats.Msg, error) {
+	nc, prefix := a.conn, a.Prefix()
 	inbox := nc.NewInbox() + "."
-	ctx, stop := await(ctx, js, inbox+"*") // A denied publish is detected below, on any connection.
-	defer stop()
+	ctx := nc.await(parent, inbox+"*", []string{subject})
+	defer ctx.end()
 	sub, err := nc.SubscribeSync(inbox + "*")
 	if err != nil {
 		return nil, err
@@ -55,7 +57,7 @@ func requestWithProbes(ctx context.Context, js jetstream.JetStream, prefix, subj
 	if err := nc.FlushWithContext(ctx); err != nil {
 		return nil, err
 	}
-	if err := denied(nc, subject); err != nil {
+	if err := ctx.denied(); err != nil {
 		return nil, err
 	}
 	probe := func(subject, reply string) error {
@@ -68,7 +70,7 @@ func requestWithProbes(ctx context.Context, js jetstream.JetStream, prefix, subj
 		cancel()
 		switch {
 		case err == nil && m.Subject == inbox+"reply":
-			return m.Data, nil
+			return m, nil
 		case err == nil:
 			known, responsive = known || m.Subject == inbox+"probe", true
 			continue
@@ -79,7 +81,7 @@ func requestWithProbes(ctx context.Context, js jetstream.JetStream, prefix, subj
 		case responsive:
 			return nil, errIgnored
 		}
-		// Send the probe (see Request) twice, because the first may be lost in a reconnect. After the second, also
+		// Send the probe (see Extension) twice, because the first may be lost in a reconnect. After the second, also
 		// request the stream info, which shows whether the server responds at all.
 		if pauses++; pauses <= 2 {
 			if err = probe(subject, "probe"); err == nil && pauses == 2 {
@@ -90,13 +92,4 @@ func requestWithProbes(ctx context.Context, js jetstream.JetStream, prefix, subj
 			}
 		}
 	}
-}
-
-// denied returns the permission violation that the server has reported for a subject, or nil. The server reports it
-// asynchronously and sends no reply to the request.
-func denied(nc *nats.Conn, subject string) error {
-	if err := nc.LastError(); errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), subject+`"`) {
-		return err
-	}
-	return nil
 }

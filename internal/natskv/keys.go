@@ -1,15 +1,10 @@
 package natskv
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -98,45 +93,8 @@ func (b *Bucket) DeleteKeys(ctx context.Context, filter string, req api.DeleteKe
 	}
 }
 
-// Unsupported reports whether a multi-key request failed because the server or the cluster's format does not support
-// it.
-func Unsupported(err error) bool {
-	return errors.Is(err, nats.ErrNoResponders) || HasCode(err, api.ErrRequiredAPILevel.ErrCode)
-}
-
-// Denied reports whether a request failed because the user lacks a subject permission or a grant.
-func Denied(err error) bool {
-	var refused *jetstream.APIError
-	return errors.Is(err, nats.ErrPermissionViolation) || errors.As(err, &refused) && refused.Code == api.ErrKeysDenied.Code ||
-		err != nil && strings.Contains(err.Error(), "nats: permissions violation: ") // nats.go keeps only the text of a refused direct get.
-}
-
 // request sends a request about the keys that match a filter.
 func (b *Bucket) request(ctx context.Context, kind, filter string, req, reply any) error {
-	body, err := json.Marshal(req)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, b.js.Options().DefaultTimeout)
-	defer cancel()
-	stream, prefix := b.Info.Config.Name, cmp.Or(apiPrefix(b.js.Options()), jetstream.DefaultAPIPrefix)
-	data, err := Request(ctx, b.js, prefix, kind+stream+"."+b.readPrefix+filter, stream, body)
-	if err != nil {
-		return err
-	}
-	return DecodeReply(data, reply)
-}
-
-// DecodeReply decodes an API reply, or returns the error that it carries.
-func DecodeReply(b []byte, into any) error {
-	var refused struct {
-		Error *jetstream.APIError `json:"error"`
-	}
-	if err := json.Unmarshal(b, &refused); err != nil {
-		return fmt.Errorf("cannot decode the server's reply: %w", err)
-	}
-	if refused.Error != nil {
-		return refused.Error
-	}
-	return json.Unmarshal(b, into)
+	stream := b.Info.Config.Name
+	return b.js.Extension(ctx, kind+stream+"."+b.readPrefix+filter, stream, req, reply)
 }

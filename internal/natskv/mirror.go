@@ -1,7 +1,6 @@
 package natskv
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -51,11 +49,6 @@ func (b *Bucket) ExplainUnanswered(ctx context.Context, err error) error {
 	return fmt.Errorf("mirror %s passes writes on to its origin %s, which is unreachable or does not exist: %w", b.Name, name, err)
 }
 
-// Unanswered reports whether a write failed because no stream has its subject.
-func Unanswered(err error) bool {
-	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, jetstream.ErrNoStreamResponse)
-}
-
 // originTimeout bounds the lookup of the stream that a mirror copies. That stream may be offline, or the user may lack
 // permission to see it.
 const originTimeout = time.Second
@@ -67,14 +60,14 @@ func (b *Bucket) WriteConfig(ctx context.Context) *jetstream.StreamConfig {
 	if m == nil {
 		return &b.Info.Config
 	}
-	prefix := cmp.Or(apiPrefix(b.js.Options()), jetstream.DefaultAPIPrefix)
+	prefix := b.js.Prefix()
 	if m.External != nil && m.External.APIPrefix != "" {
 		prefix = m.External.APIPrefix + "."
 	}
 	ctx, cancel := context.WithTimeout(ctx, originTimeout)
 	defer cancel()
 	var origin struct{ Config *jetstream.StreamConfig }
-	if reply, err := b.Conn().RequestWithContext(ctx, prefix+"STREAM.INFO."+m.Name, nil); err != nil || json.Unmarshal(reply.Data, &origin) != nil {
+	if reply, err := b.js.conn.RequestWithContext(ctx, prefix+"STREAM.INFO."+m.Name, nil); err != nil || json.Unmarshal(reply.Data, &origin) != nil {
 		return nil
 	}
 	return origin.Config

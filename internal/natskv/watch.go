@@ -1,9 +1,11 @@
 package natskv
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -13,7 +15,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -25,7 +26,7 @@ const (
 // ErrInterrupted means that a watch may have missed entries. The caller can start a new one.
 var ErrInterrupted = errors.New("the watch was interrupted")
 
-// ErrReplaced means that another bucket has taken the name of the one that was followed.
+// ErrReplaced means that the bucket no longer has the history that was followed.
 var ErrReplaced = errors.New("the bucket was restored or recreated")
 
 // WatchOptions select the entries of a watch.
@@ -35,7 +36,7 @@ type WatchOptions struct {
 	NoValues bool
 
 	History, UpdatesOnly bool // without From: start with every stored revision, or with none
-	Resume               bool // for Follow: continue after the last entry instead of starting over
+	Resume               bool // for Follow and Entries: continue after the last entry if the watch is interrupted
 }
 
 // Watcher delivers entries in revision order. It belongs to one goroutine.
@@ -50,6 +51,9 @@ type Watcher struct {
 	queuedBytes atomic.Int64  // in messages
 	taken       chan struct{} // see AwaitRoom
 
+	silence  time.Duration // after which Next reports an interruption
+	quiet    time.Duration // the silence that earlier calls of Next have waited through
+	revision uint64        // of the last entry
 	received uint64
 	initial  uint64 // the number of entries in the initial view
 	live     bool   // Next has reported the end of the initial view
@@ -61,9 +65,14 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 		return nil, jetstream.ErrInvalidKey
 	}
 	nc := b.Conn()
-	w := &Watcher{bucket: b, messages: make(chan *nats.Msg, 64), stopped: make(chan struct{}), taken: make(chan struct{}, 1)}
+	w := &Watcher{bucket: b, silence: silenceMax, messages: make(chan *nats.Msg, 64), stopped: make(chan struct{}), taken: make(chan struct{}, 1)}
+	ctx, cancel := context.WithTimeout(ctx, b.js.Timeout())
+	defer cancel()
+	inbox := nc.NewInbox()
+	start := b.js.conn.await(ctx, inbox, nil)
+	defer start.end()
 	var err error
-	w.sub, err = nc.Subscribe(nc.NewInbox(), func(m *nats.Msg) {
+	w.sub, err = nc.Subscribe(inbox, func(m *nats.Msg) {
 		w.queuedBytes.Add(int64(m.Size()))
 		select {
 		case w.messages <- m:
@@ -88,8 +97,8 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	case o.History:
 		cfg.DeliverPolicy = jetstream.DeliverAllPolicy
 	}
-	consumer, err := b.js.CreateOrUpdatePushConsumer(ctx, b.Info.Config.Name, cfg)
-	if err != nil {
+	consumer, err := b.js.CreateOrUpdatePushConsumer(start, b.Info.Config.Name, cfg)
+	if err = cmp.Or(start.denied(), err); err != nil {
 		w.Stop()
 		return nil, err
 	}
@@ -105,16 +114,18 @@ func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
 		w.live = true
 		return nil, nil
 	}
-	silence := time.NewTimer(silenceMax)
+	heard, silence := time.Now().Add(-w.quiet), time.NewTimer(w.silence-w.quiet)
+	w.quiet = 0
 	defer silence.Stop()
 	for {
 		select {
 		case <-ctx.Done():
+			w.quiet = time.Since(heard)
 			return nil, ctx.Err()
 		case <-w.status:
 			return nil, fmt.Errorf("%w: the connection was lost", ErrInterrupted)
 		case <-silence.C:
-			return nil, fmt.Errorf("%w: the server sent nothing for %s", ErrInterrupted, silenceMax)
+			return nil, fmt.Errorf("%w: the server sent nothing for %s", ErrInterrupted, w.silence)
 		case m := <-w.messages:
 			w.noteTaken(m.Size())
 			if strings.HasPrefix(m.Reply, "$JS.ACK.") {
@@ -124,7 +135,8 @@ func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
 				return nil, err
 			}
 			if w.live { // Heartbeats must not prolong an initial view that makes no progress.
-				silence.Reset(silenceMax)
+				heard = time.Now()
+				silence.Reset(w.silence)
 			}
 		}
 	}
@@ -141,8 +153,12 @@ func (w *Watcher) entry(m *nats.Msg) (*Entry, error) {
 	if meta.NumPending == 0 {
 		w.initial = w.received
 	}
-	return &Entry{Key: strings.TrimPrefix(m.Subject, w.bucket.readPrefix), Value: m.Data, Header: m.Header,
-		Revision: meta.Sequence.Stream, Created: meta.Timestamp, Operation: kv.OperationIn(m.Header.Get), Pending: meta.NumPending}, nil
+	if meta.Sequence.Stream <= w.revision {
+		return nil, fmt.Errorf("%w: the revisions started over", ErrInterrupted)
+	}
+	e := w.bucket.entry(m.Subject, m.Header, m.Data, meta.Sequence.Stream, meta.Timestamp)
+	w.revision, e.Pending = e.Revision, meta.NumPending
+	return e, nil
 }
 
 // control handles a heartbeat, a flow control request or another status message.
@@ -176,57 +192,95 @@ func (w *Watcher) Stop() {
 	}
 }
 
-// Scan calls fn for the latest entry of each matching key, including delete markers. The entries form one consistent
-// view of the bucket, unless Scan returns an error.
+// Scan calls fn for each of Entries.
 func (b *Bucket) Scan(ctx context.Context, o WatchOptions, fn func(*Entry)) error {
-	w, err := b.Watch(ctx, o)
-	if err != nil {
-		return err
-	}
-	defer w.Stop()
-	for {
-		e, err := w.Next(ctx)
-		if e == nil {
+	for e, err := range b.Entries(ctx, o) {
+		if err != nil {
 			return err
 		}
 		fn(e)
+	}
+	return nil
+}
+
+// Entries yields the initial entries of a watch, including delete markers, and ends after an error. They form one
+// consistent view of the bucket.
+//
+// With o.Resume, it continues after an interruption, unless it has made no progress for the API's timeout. A key that
+// has changed meanwhile then appears again.
+func (b *Bucket) Entries(ctx context.Context, o WatchOptions) iter.Seq2[*Entry, error] {
+	return func(yield func(*Entry, error) bool) {
+		var last uint64
+		progress := time.Now()
+		scan := func() error {
+			w, err := b.Watch(ctx, o)
+			if err != nil {
+				return err
+			}
+			defer w.Stop()
+			if o.Resume {
+				w.silence = b.js.Timeout()
+			}
+			for seen := last; ; {
+				e, err := w.Next(ctx)
+				if e == nil || e.Revision > seen && !yield(e, nil) {
+					return err
+				}
+				if e.Revision > last {
+					last, progress = e.Revision, time.Now()
+				}
+			}
+		}
+		err := scan()
+		for o.Resume && errors.Is(err, ErrInterrupted) && !b.Conn().IsClosed() && time.Since(progress) < b.js.Timeout() {
+			err = b.js.Persist(ctx, progress.Add(b.js.Timeout()), nil, scan)
+		}
+		if err != nil {
+			yield(nil, err)
+		}
 	}
 }
 
 // Follow watches the bucket until ctx is done or the connection is closed for good. After an interruption it starts a
 // new watch, which delivers the initial values again unless o.Resume is set. fn receives each result of Watcher.Next,
-// and the error if a watch fails to start. If the bucket was replaced, so that a watch cannot resume, fn receives
-// ErrReplaced and then the new bucket's initial values.
+// and the error if a watch fails to start. If the bucket has a new history, in which the watch cannot resume, fn
+// receives ErrReplaced and then the current values.
 func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, error)) {
-	const pauseMin, pauseMax = 100 * time.Millisecond, 2 * time.Second
-	for pause, first := pauseMin, true; !b.Conn().IsClosed(); pause, first = min(2*pause, pauseMax), false {
-		var err error
+	var last *Entry
+	first, history := true, b.History
+	b.js.repeat(ctx, func(err error) { fn(nil, err) }, func(progress func()) error {
 		if o.Resume && !first {
-			var now *Bucket
-			if now, err = Open(ctx, b.js, b.Name); err == nil && !now.Info.Created.Equal(b.Info.Created) {
-				b, o.From, o.UpdatesOnly = now, 0, false
-				fn(nil, ErrReplaced)
-			} else if o.UpdatesOnly && o.From == 0 {
+			if o.UpdatesOnly && o.From == 0 {
 				o.From = b.Info.State.LastSeq + 1
 			}
+			now, err := b.Reopen(ctx)
+			if err != nil {
+				return err
+			}
+			if !now.History.Continues(history.ID, max(o.From, 2)-1) || last != nil && now.lost(ctx, last) {
+				b, last, o.From, o.UpdatesOnly = now, nil, 0, false
+				fn(nil, ErrReplaced)
+			}
+			history = now.History
 		}
-		if err == nil {
-			err = b.watchUntilError(ctx, o, func(e *Entry) {
-				if pause = pauseMin; o.Resume && e != nil {
-					o.From = e.Revision + 1
-				}
-				fn(e, nil)
-			})
-		}
-		if ctx.Err() != nil {
-			return
-		}
-		fn(nil, err)
-		Failover(b.Conn(), err, pause > pauseMin)
-		if !loop.Sleep(ctx, pause) {
-			return
-		}
+		first = false
+		return b.watchUntilError(ctx, o, func(e *Entry) {
+			if progress(); o.Resume && e != nil {
+				last, o.From = e, e.Revision+1
+			}
+			fn(e, nil)
+		})
+	})
+}
+
+// lost reports whether the bucket has evidently dropped an entry that a watch delivered, although its history is the
+// same. That happens if all disks go back to snapshots.
+func (b *Bucket) lost(ctx context.Context, seen *Entry) bool {
+	if seen.Revision > b.Info.State.LastSeq {
+		return true
 	}
+	now, err := b.get(ctx, "", getRequest{Seq: seen.Revision}) // A user who may only watch does without this check.
+	return err == nil && now.Revision != 0 && !now.Same(seen)
 }
 
 func (b *Bucket) watchUntilError(ctx context.Context, o WatchOptions, fn func(*Entry)) error {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/lock"
+	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/natskv/lock"
 	"github.com/cleatkv/cleat/test/effort"
 )
 
@@ -17,11 +17,10 @@ func TestHeldLockWritesNothing(t *testing.T) {
 		c := leaseCluster{newTestCluster(t)}
 		c.start(1, `jetstream { store_dir: "/data" }`, 1)
 		time.Sleep(10 * time.Second)
-		nc, js := c.connect(1)
+		_, js := c.connect(1)
 		_, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B"})
 		c.check(err)
-		session := &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: js, Timeout: 5 * time.Second}
-		l, err := lock.Acquire(t.Context(), session, lock.Options{Bucket: "B", Key: "k", TTL: 10 * time.Second, Notify: func(text string) { t.Log(text) }})
+		l, err := lock.Acquire(t.Context(), natskv.APIOf(js), lock.Options{Bucket: "B", Key: "k", TTL: 10 * time.Second, Notify: func(text string) { t.Log(text) }})
 		c.check(err)
 		held := effort.Pick(10*time.Minute, time.Hour)
 		time.Sleep(held)

@@ -64,42 +64,38 @@ func (m *Move) send(ctx context.Context, s *Status, p api.RestorePart, consumers
 		cfg = cfg.with(metaAdopted, m.Origin).with(metaSwitched, strconv.FormatUint(state.LastSeq, 10))
 	}
 	state.Deleted, state.Lost, state.Subjects = nil, nil, nil
-	to, err := m.To.beginUpload(ctx, cfg, &state, p)
-	if err != nil {
-		return fmt.Errorf("new side: %w", err)
-	}
-	w, err := backup.NewWriter(to, &state, state.LastTime.UnixNano())
-	if err != nil {
-		return fmt.Errorf("new side: %w", err)
-	}
-	for _, c := range consumers {
-		if err := w.Consumer(c, state.LastTime.UnixNano()); err != nil {
-			return err
+	var copying error
+	err := m.To.upload(ctx, cfg, &state, p, func(w *backup.Writer) error {
+		for _, c := range consumers {
+			if err := w.Consumer(c, state.LastTime.UnixNano()); err != nil {
+				return err
+			}
 		}
-	}
-	n := 0
-	err = read(func(msg *storage.Message) error {
-		switch {
-		case msg.Seq <= p.After:
+		n := 0
+		err := read(func(msg *storage.Message) error {
+			switch {
+			case msg.Seq <= p.After:
+				return nil
+			case msg.Seq > state.LastSeq:
+				return errStopReading // It was written after the status query; the next round copies it.
+			}
+			if n++; n%10_000 == 0 && m.Progress != nil {
+				m.Progress(msg.Seq, state.LastSeq)
+			}
+			if err := w.Message(msg); err != nil {
+				return fmt.Errorf("new side: %w", terse(err))
+			}
 			return nil
-		case msg.Seq > state.LastSeq:
-			return errStopReading // It was written after the status query; the next round copies it.
+		})
+		if err != nil && !errors.Is(err, errStopReading) {
+			copying = fmt.Errorf("copy stream %s: %w", m.Name, err)
 		}
-		if n++; n%10_000 == 0 && m.Progress != nil {
-			m.Progress(msg.Seq, state.LastSeq)
-		}
-		if err := w.Message(msg); err != nil {
-			return fmt.Errorf("new side: %w", err)
-		}
-		return nil
+		return copying
 	})
-	if err != nil && !errors.Is(err, errStopReading) {
-		return fmt.Errorf("copy stream %s: %w", m.Name, err)
-	}
-	if err := errors.Join(w.Close(), to.Close()); err != nil {
+	if err != nil && copying == nil {
 		return fmt.Errorf("new side: %w", err)
 	}
-	return nil
+	return err
 }
 
 // prune removes from a copy the messages that were deleted or purged in the original. It returns the sequences that the
@@ -169,7 +165,7 @@ func ignoreNotFound(err error) error {
 	}
 	// Match the description as well as the code. nats-server uses one code both for a message that does not exist,
 	// which is harmless here, and for real failures.
-	if e, ok := errors.AsType[*apiError](err); ok && e.ErrCode == codeDeleteFailed && (e.Description == "no message found" || e.Description == "stream store EOF") {
+	if e, ok := errors.AsType[*apiError](err); ok && e.ErrorCode == codeDeleteFailed && (e.Description == "no message found" || e.Description == "stream store EOF") {
 		return nil
 	}
 	return err

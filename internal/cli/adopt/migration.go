@@ -11,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // Options select the server to migrate from (the old side) and the streams to migrate.
@@ -110,7 +109,7 @@ func newSide(s *cli.Session) *Side {
 		// shell is often the other server.
 		target.Flags = append([]string{"--server", s.URL}, target.Flags...)
 	}
-	return &Side{Conn: s.Conn, Prefix: kvclient.Client{Session: s}.APIPrefix(), Timeout: s.Timeout, Target: target}
+	return &Side{Conn: s.Conn, API: s.API(), Timeout: s.Timeout, Target: target}
 }
 
 // Close disconnects from the old side, and stops it if Open started it.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -47,7 +47,7 @@ func (s *Side) awaitStreams(ctx context.Context, wanted []string) (servers map[s
 func (s *Side) poll(ctx context.Context, do func() error) error {
 	for begun := time.Now(); ; {
 		err := do()
-		if err == nil || errors.Is(err, cli.ErrDenied) || ctx.Err() != nil || time.Since(begun) > readyWait {
+		if err == nil || errors.Is(err, natskv.ErrDenied) || ctx.Err() != nil || time.Since(begun) > readyWait {
 			return errors.Join(err, ctx.Err())
 		}
 		loop.Sleep(ctx, pollInterval)

@@ -7,8 +7,10 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // sideWith starts a nats-server whose stream S accepts replayed messages and has the given duplicate window.
@@ -25,7 +27,11 @@ func sideWith(t *testing.T, window time.Duration) *Side {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	side, cfg := &Side{Conn: &cli.Conn{Conn: nc}, Prefix: "$JS.API.", Timeout: 20 * time.Second}, config{}
+	core, err := jetstream.New(nc, jetstream.WithDefaultTimeout(20*time.Second))
+	if err != nil {
+		t.Fatal(err)
+	}
+	side, cfg := &Side{Conn: &cli.Conn{Conn: nc}, API: natskv.APIOf(core), Timeout: 20 * time.Second}, config{}
 	cfg.set("name", "S")
 	cfg.set("storage", "memory")
 	cfg = cfg.forReplay(0)

@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -68,7 +70,11 @@ func (m *Migration) retry(ctx context.Context, step func(context.Context) error)
 			return &cli.Error{Code: cli.ExitConflict, Err: err, Hints: []string{"a standalone server keeps one replica of each stream: --replicas 1"}}
 		}
 		err = m.newSession.Explain(err)
-		if err == nil || cli.ExitCode(err) != cli.ExitUnavailable && !temporary(err) || ctx.Err() != nil || attempt == attemptsMax {
+		again := cli.ExitCode(err) == cli.ExitUnavailable
+		if reply, ok := errors.AsType[*apiError](err); ok { // An idempotent step is also repeated after an internal error.
+			again = again || reply.Code >= 500 || natskv.Temporary((*jetstream.APIError)(reply))
+		}
+		if !again || ctx.Err() != nil || attempt == attemptsMax {
 			return err
 		}
 		m.Log("%v; retrying", err)

@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -18,7 +20,7 @@ import (
 // cluster.
 type Side struct {
 	Conn    *cli.Conn
-	Prefix  string        // of the JetStream API, including the final dot
+	API     natskv.API
 	Timeout time.Duration // for one reply
 	Target  cli.Target    // for suggested commands
 }
@@ -43,59 +45,30 @@ const (
 	codeNoCluster       = 10074
 )
 
-// apiError is an error reply of the JetStream API.
-type apiError struct {
-	Code        int    `json:"code"`
-	ErrCode     int    `json:"err_code"`
-	Description string `json:"description"`
+// apiError is an error reply of the JetStream API, as this command reports it: in short, and with the general exit code.
+type apiError jetstream.APIError
+
+func (r *apiError) Error() string { return fmt.Sprintf("%s (%d)", r.Description, r.ErrorCode) }
+
+// terse converts an error reply to an apiError.
+func terse(err error) error {
+	if reply, ok := errors.AsType[*jetstream.APIError](err); ok {
+		return (*apiError)(reply)
+	}
+	return err
 }
 
-func (r *apiError) Error() string { return fmt.Sprintf("%s (%d)", r.Description, r.ErrCode) }
-
-// temporary reports whether a request failed on the server side and may succeed if it is retried.
-func temporary(err error) bool {
+func hasCode(err error, code jetstream.ErrorCode) bool {
 	var r *apiError
-	return errors.As(err, &r) && r.Code >= 500 && r.ErrCode != codeNoCluster
+	return errors.As(err, &r) && r.ErrorCode == code
 }
 
-func hasCode(err error, code int) bool {
-	var r *apiError
-	return errors.As(err, &r) && r.ErrCode == code
-}
-
-func decode(b []byte, into any) error {
-	var answer struct {
-		Error *apiError `json:"error"`
-	}
-	if err := json.Unmarshal(b, &answer); err != nil {
-		return fmt.Errorf("cannot decode the server's reply: %w", err)
-	}
-	if answer.Error != nil {
-		return answer.Error
-	}
-	if into == nil {
-		return nil
-	}
-	return json.Unmarshal(b, into)
-}
+func decode(b []byte, into any) error { return terse(natskv.DecodeReply(b, into)) }
 
 // request sends an API request and decodes the reply. body and into may be nil.
 func (s *Side) request(ctx context.Context, subject string, body, into any) error {
-	var b []byte
-	if body != nil {
-		var err error
-		if b, err = json.Marshal(body); err != nil {
-			return err
-		}
-	}
-	ctx, stop := context.WithTimeout(ctx, s.Timeout)
-	defer stop()
-	m, err := s.Conn.RequestWithContext(ctx, s.Prefix+subject, b)
-	if err == nil {
-		err = decode(m.Data, into)
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", subject, err)
+	if err := s.API.Request(ctx, subject, body, into); err != nil {
+		return fmt.Errorf("%s: %w", subject, terse(err))
 	}
 	return nil
 }
@@ -165,7 +138,7 @@ func (s *Side) requestEach(ctx context.Context, n int, request func(i int) (subj
 			}
 			ctx, stop := context.WithTimeout(ctx, s.Timeout)
 			defer stop()
-			m, err := s.Conn.RequestWithContext(ctx, s.Prefix+subject, b)
+			m, err := s.Conn.RequestWithContext(ctx, s.API.Prefix()+subject, b)
 			ch <- result{m, err}
 		}()
 	}

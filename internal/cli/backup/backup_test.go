@@ -115,7 +115,7 @@ func (r *rig) dump(bucket string) string { return r.dumpStream("KV_"+bucket, "$K
 
 func (r *rig) dumpStream(name, prefix string) string {
 	snap := must(source{kvclient.Client{Session: r.session}}.snapshot(r.ctx, name))
-	defer snap.close()
+	defer snap.Close()
 	var b strings.Builder
 	r.ok(r.store.decode(snap, new(file), name, &visitor{message: func(m *storage.Message) error {
 		fmt.Fprintln(&b, m.Seq, m.Time, strings.TrimPrefix(m.Subject, prefix), string(header.Get(m.Header, header.Operation)), string(m.Data))

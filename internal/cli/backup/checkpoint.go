@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -205,7 +206,7 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 func (w *writer) copyWithRetries(ctx context.Context, name string, p *positions) (*track, error) {
 	for attempt := 1; ; attempt++ {
 		t, err := w.copyStream(ctx, name, p)
-		if err == nil || w.head.Follow || attempt == copyAttempts || refusal(err) != nil || cli.ExitCode(err) == cli.ExitAuth ||
+		if err == nil || w.head.Follow || attempt == copyAttempts || natskv.Refused(err) || cli.ExitCode(err) == cli.ExitAuth ||
 			errors.As(err, new(targetError)) || errors.As(err, new(*fs.PathError)) || !loop.Sleep(ctx, retryPause) {
 			return t, err
 		}

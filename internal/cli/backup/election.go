@@ -13,7 +13,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/internal/cli/lock"
+	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/natskv/lock"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -64,7 +65,7 @@ func (f *Follower) acquire(ctx context.Context) (*lock.Lock, error) {
 	}
 	host, _ := os.Hostname() // The value only helps people to find the holder.
 	key := sha256.Sum256([]byte(f.Store.Target.String() + "\n" + strings.Join(f.Selection, " ")))
-	return lock.Acquire(ctx, f.Session, lock.Options{Bucket: LockBucket, Key: fmt.Sprintf("follower-%x", key[:8]),
+	return f.source().Lock(ctx, lock.Options{Bucket: LockBucket, Key: fmt.Sprintf("follower-%x", key[:8]),
 		Value: fmt.Appendf(nil, "%s:%d", host, os.Getpid()), TTL: min(max(f.Interval, lockTTLMin), lockTTLMax), Wait: lock.Forever, Notify: f.Notify})
 }
 
@@ -79,7 +80,7 @@ func (f *Follower) createLockBucket(ctx context.Context) error {
 		if err == nil || errors.Is(err, jetstream.ErrBucketExists) {
 			return nil
 		}
-		if refusal(err) == nil {
+		if !natskv.Refused(err) {
 			break
 		}
 	}

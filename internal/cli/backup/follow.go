@@ -14,7 +14,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -219,7 +218,7 @@ func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	v, err := w.source.survey(ctx, f.Selection)
 	switch {
 	case err != nil:
-		natskv.Failover(f.Session.Conn.Conn, err, true)
+		f.Session.Conn.Failover(err, true)
 		return err, ctx.Err()
 	case !w.owns(v) && w.head.Owner == Owner{} && v.owner != Owner{}:
 		return nil, errors.New("the server has been upgraded, and now reports its cluster's identity")

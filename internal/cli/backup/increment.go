@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 var errUnexplainedRemoval = breakError{errors.New("messages were removed, and the server no longer knows which")}
@@ -71,7 +72,7 @@ func (w *writer) catchUp(ctx context.Context, t *track, info *api.StreamInfo) er
 				return nil
 			case unavailable == nil:
 				return errUnexplainedRemoval
-			case refusal(unavailable) != nil:
+			case natskv.Answered(unavailable) && natskv.Refused(unavailable):
 				return breakError{fmt.Errorf("cannot resume after revision %d: %w", t.last, unavailable)}
 			}
 			return unavailable

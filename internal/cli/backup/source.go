@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
@@ -19,7 +18,6 @@ import (
 )
 
 const (
-	chunkSize  = 128 << 10
 	windowSize = 2 << 20
 	chunkWait  = 15 * time.Second // at least; the server may have to skip a long run of deleted messages
 )
@@ -28,11 +26,7 @@ const (
 type source struct{ kvclient.Client }
 
 func (s source) request(ctx context.Context, subject string, body, into any) error {
-	b, err := json.Marshal(body)
-	if err != nil {
-		return err
-	}
-	return s.Explain(s.Request(ctx, subject, b, into))
+	return s.Explain(s.Request(ctx, subject, body, into))
 }
 
 func (s source) info(ctx context.Context, name string) (*api.StreamInfo, error) {
@@ -132,34 +126,15 @@ type snapshot struct {
 	Config api.StreamConfig `json:"config"`
 	State  api.StreamState  `json:"state"`
 
-	kvclient.Download `json:"-"`
+	*natskv.Download `json:"-"`
 }
 
 // snapshot starts a copy. The caller must close it.
 func (s source) snapshot(ctx context.Context, name string) (*snapshot, error) {
-	sub, err := s.Conn.SubscribeSync(s.Conn.NewInbox())
-	if err != nil {
-		return nil, err
-	}
-	_ = sub.SetPendingLimits(-1, -1) // The window bounds the backlog. On a closed connection, the request fails too.
-	snap := &snapshot{Download: kvclient.Download{Ctx: ctx, Sub: sub, Wait: max(s.Timeout, chunkWait), Noun: "copy"}}
-	ask := map[string]any{"deliver_subject": sub.Subject, "chunk_size": chunkSize, "window_size": windowSize}
-	if err := s.request(ctx, "STREAM.SNAPSHOT."+name, ask, snap); err != nil {
-		snap.close()
-		return nil, err
-	}
-	return snap, nil
-}
-
-func (s *snapshot) close() { _ = s.Sub.Unsubscribe() }
-
-// refusal returns the JetStream API error in err if it is permanent. It returns nil for all other errors.
-func refusal(err error) *jetstream.APIError {
-	if e, ok := errors.AsType[*jetstream.APIError](err); ok && e.ErrorCode != jetstream.ErrorCode(api.ErrUnavailable.ErrCode) &&
-		e.ErrorCode != jetstream.ErrorCode(api.ErrTooManyRequests.ErrCode) {
-		return e
-	}
-	return nil
+	snap := new(snapshot)
+	var err error
+	snap.Download, err = s.API().Download(ctx, name, natskv.DownloadOptions{WindowBytes: windowSize, Wait: chunkWait}, snap)
+	return snap, s.Explain(err)
 }
 
 func isNotFound(err error) bool { return natskv.HasCode(err, jetstream.JSErrCodeStreamNotFound) }

@@ -113,7 +113,7 @@ func (w *writer) copyStream(ctx context.Context, name string, p *positions) (_ *
 	if err != nil {
 		return nil, err
 	}
-	defer snap.close()
+	defer snap.Close()
 	defer func() {
 		if err != nil {
 			t.close()

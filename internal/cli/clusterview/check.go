@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/monitor"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // The console and `cleat cluster check` show the same findings, because both get them from View.Problems on the system
@@ -79,7 +80,7 @@ func (s *Server) setHealth(h *monitor.Healthz, visible func(account string) bool
 func (c Client) Check(ctx context.Context, want Expectations) (*View, []Problem, error) {
 	v, err := c.Fetch(ctx)
 	switch {
-	case cli.ExitCode(err) == cli.ExitAuth, errors.Is(err, cli.ErrDenied):
+	case cli.ExitCode(err) == cli.ExitAuth, errors.Is(err, natskv.ErrDenied):
 		return nil, nil, err
 	case err == nil && v.System:
 		return v, v.Problems(want), nil

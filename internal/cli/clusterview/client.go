@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Client reads the state of a cluster and changes its leaders and members.
@@ -54,7 +55,7 @@ func (c Client) await(ctx context.Context, done func() (bool, error)) error {
 		switch {
 		case ok:
 			return nil
-		case errors.Is(err, cli.ErrDenied):
+		case errors.Is(err, natskv.ErrDenied):
 			return err
 		}
 		select {

@@ -8,11 +8,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -104,11 +101,11 @@ func (c AsOf) lastOf(ctx context.Context, b *natskv.Bucket, keys []string) (map[
 		}
 		switch status := m.Header.Get("Status"); status {
 		case "":
-			e, err := entryOf(b, m)
+			e, err := b.DirectEntry(m)
 			if err != nil {
 				return nil, err
 			}
-			all[e.Key()] = e
+			all[e.Key] = newEntry(b.Name, e)
 		case "204", "404":
 			return all, nil
 		case "403":
@@ -120,17 +117,6 @@ func (c AsOf) lastOf(ctx context.Context, b *natskv.Bucket, keys []string) (map[
 			return nil, fmt.Errorf("the server replied %s %s", status, m.Header.Get("Description"))
 		}
 	}
-}
-
-func entryOf(b *natskv.Bucket, m *nats.Msg) (*Entry, error) {
-	key, ok := strings.CutPrefix(m.Header.Get("Nats-Subject"), b.ReadSubject(""))
-	revision, err := strconv.ParseUint(m.Header.Get("Nats-Sequence"), 10, 64)
-	created, errTime := time.Parse(time.RFC3339Nano, m.Header.Get("Nats-Time-Stamp"))
-	if err = errors.Join(err, errTime); !ok || err != nil {
-		return nil, fmt.Errorf("cannot decode the server's reply: subject %q: %w", m.Header.Get("Nats-Subject"), err)
-	}
-	return newEntry(b.Name, &natskv.Entry{Key: key, Value: m.Data, Header: m.Header, Revision: revision, Created: created,
-		Operation: kv.OperationIn(m.Header.Get)}), nil
 }
 
 // Keys returns the entries of the keys that match filter, oldest first.

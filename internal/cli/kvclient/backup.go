@@ -1,6 +1,7 @@
 package kvclient
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -9,7 +10,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -22,8 +22,6 @@ import (
 const (
 	backupMeta    = "backup.json"
 	backupArchive = "stream.tar.s2"
-	backupChunk   = 128 << 10
-	backupFinish  = 5 * time.Minute // how long the server may take to finish a restore
 )
 
 // BackupResult is a completed backup. Bytes is the size of the archive.
@@ -151,27 +149,13 @@ func restoreRequest(dir string, o RestoreOptions) (stream string, request []byte
 
 // receiveBackup asks for a backup and writes it to w.
 func (c Client) receiveBackup(ctx context.Context, stream string, w io.Writer) (info *backupInfo, size int64, err error) {
-	inbox := c.Conn.NewInbox()
-	sub, err := c.Conn.SubscribeSync(inbox)
-	if err != nil {
-		return nil, 0, err
-	}
-	defer func() { _ = sub.Unsubscribe() }() // The error does not matter, because the connection closes soon.
-	if err := errors.Join(sub.SetPendingLimits(-1, -1), c.Conn.FlushTimeout(c.Timeout)); err != nil {
-		return nil, 0, err
-	}
-	request, err := json.Marshal(map[string]any{"deliver_subject": inbox, "chunk_size": backupChunk})
-	if err != nil {
-		return nil, 0, err
-	}
 	info = new(backupInfo)
-	if err := c.Request(ctx, "STREAM.SNAPSHOT."+stream, request, info); err != nil {
+	archive, err := c.API().Download(ctx, stream, natskv.DownloadOptions{}, info)
+	if err != nil {
 		return nil, 0, err
 	}
-	size, err = io.Copy(w, &Download{Ctx: ctx, Sub: sub, Wait: c.Timeout, Noun: "backup"})
-	if s, ok := errors.AsType[stall](err); ok {
-		err = fmt.Errorf("the backup ended after %d bytes: %w", size, s.error)
-	}
+	defer archive.Close()
+	size, err = io.Copy(w, archive)
 	return info, size, err
 }
 
@@ -195,20 +179,8 @@ func (c Client) sendBackup(ctx context.Context, stream string, meta []byte, arch
 	if err := c.Request(ctx, "STREAM.RESTORE."+stream, meta, &to); err != nil {
 		return err
 	}
-	chunk := make([]byte, backupChunk)
-	for {
-		n, err := io.ReadFull(archive, chunk)
-		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-			return err
-		}
-		wait, stop := context.WithTimeout(ctx, backupFinish)
-		m, err := c.Conn.RequestWithContext(wait, to.Subject, chunk[:n])
-		stop()
-		switch {
-		case err != nil:
-			return err
-		case n == 0 || len(m.Data) > 0: // The final reply, or an error.
-			return natskv.DecodeReply(m.Data, new(struct{}))
-		}
-	}
+	return c.API().Upload(ctx, to.Subject, func(w *bufio.Writer) error {
+		_, err := w.ReadFrom(archive)
+		return err
+	})
 }

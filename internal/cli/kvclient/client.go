@@ -25,41 +25,17 @@ type Client struct {
 }
 
 // APIPrefix returns the prefix of this connection's JetStream API subjects, with its final dot.
-func (c Client) APIPrefix() string {
-	o := c.JS.Options()
-	switch {
-	case o.Domain != "":
-		return "$JS." + o.Domain + ".API."
-	case o.APIPrefix != "":
-		return strings.TrimSuffix(o.APIPrefix, ".") + "."
-	}
-	return jetstream.DefaultAPIPrefix
-}
+func (c Client) APIPrefix() string { return c.API().Prefix() }
 
-// putSubject returns the subject on which a key is written. As in nats.go, the subject starts with the API prefix only
-// if the connection uses a JetStream domain or a custom API prefix.
-func (c Client) putSubject(bucket, key string) string {
-	if prefix := c.APIPrefix(); prefix != jetstream.DefaultAPIPrefix {
-		return prefix + kv.Subject(bucket, key)
-	}
-	return kv.Subject(bucket, key)
-}
-
-// Request sends a request to the JetStream API and decodes the answer.
-func (c Client) Request(ctx context.Context, subject string, body []byte, into any) error {
-	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
-	defer cancel()
-	m, err := c.Conn.RequestWithContext(ctx, c.APIPrefix()+subject, body)
-	if err != nil {
-		return err
-	}
-	return natskv.DecodeReply(m.Data, into)
+// Request sends a request to the JetStream API and decodes the answer; see natskv.API.Request.
+func (c Client) Request(ctx context.Context, subject string, body, into any) error {
+	return c.API().Request(ctx, subject, body, into)
 }
 
 // BucketNames lists the buckets, sorted by name.
 func (c Client) BucketNames(ctx context.Context) ([]string, error) {
 	var names []string
-	ctx, cancel := c.Conn.Await(ctx, cli.SharedInbox, "STREAM.NAMES")
+	ctx, cancel := c.Conn.Await(ctx, natskv.SharedInbox, "STREAM.NAMES")
 	defer cancel()
 	lister := c.JS.StreamNames(ctx)
 	for stream := range lister.Name() {

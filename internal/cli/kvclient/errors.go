@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/natskv/lock"
 )
 
 // Explain adds the bucket, the key and advice to an error. It keeps the client library's wording, which scripts match.
@@ -22,9 +23,12 @@ func Explain(err error, bucket, key string) error {
 	}
 	name := bucket + " > " + key
 	var own *cli.Error
+	var kind *natskv.Kind
 	switch {
 	case err == nil, errors.As(err, &own):
 		return err
+	case errors.As(err, &kind):
+		return &cli.Error{Code: cli.ExitCode(err), Err: err, Hints: kindHints[kind]}
 	case errors.Is(err, jetstream.ErrBucketNotFound), errors.Is(err, jetstream.ErrStreamNotFound):
 		return advise(cli.ExitNotFound, "bucket not found: "+bucket,
 			"create it: cleat kv add "+bucket, "list buckets: cleat kv ls")
@@ -53,7 +57,7 @@ func Explain(err error, bucket, key string) error {
 			Hints: []string{"JetStream is disabled on the server (nats-server needs -js), or the bucket has no leader"}}
 	case errors.Is(err, nats.ErrMaxPayload):
 		return advise(cli.ExitGeneral, err.Error(), "the server's max_payload limits the size of a value")
-	case cli.ExitCode(err) == cli.ExitUnavailable && !answered(err):
+	case cli.ExitCode(err) == cli.ExitUnavailable && !natskv.Answered(err):
 		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("no reply: %w", err), Hints: []string{
 			"the outcome of a write is unknown; to wait longer, pass --timeout 30s"}}
 	}
@@ -67,10 +71,15 @@ func Explain(err error, bucket, key string) error {
 	return err
 }
 
-// answered reports whether err is a reply from the server, which means that the request had no effect.
-func answered(err error) bool {
-	var api *jetstream.APIError
-	return errors.As(err, &api)
+// kindHints maps the errors that the client core detects to advice.
+var kindHints = map[*natskv.Kind][]string{
+	natskv.ErrForeignOrigin: {"write to the origin instead: use --js-domain DOMAIN or another --context"},
+	natskv.ErrAtomicDenied:  {"the first transaction by a user who may edit the bucket enables them for all users"},
+	lock.ErrMirror:          {"use the origin bucket, with --js-domain DOMAIN if it is in another domain"},
+	lock.ErrKeyInUse:        {"delete it, or choose another name for the lock"},
+	lock.ErrSlow:            {"use a longer --ttl"},
+	lock.ErrExpired:         {"a longer --ttl survives longer outages"},
+	lock.ErrWriteRefused:    {"without a lease, each renewal is a write, so it must fit the bucket's limits and the account's storage quota"},
 }
 
 // The server returns error 10002 for a full storage quota, and also when an account has too many message ids or too large

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
@@ -24,8 +23,10 @@ const writersMax = 32
 // argument is true.
 func (c Client) Entries(ctx context.Context, bucket, pattern string, markers bool) (map[string]jetstream.KeyValueEntry, error) {
 	found := make(map[string]jetstream.KeyValueEntry)
-	err := c.ScanBucket(ctx, bucket, pattern, WatchOptions{SkipDeletes: !markers}, func(e jetstream.KeyValueEntry) error {
-		found[e.Key()] = e
+	err := c.ScanBucket(ctx, bucket, pattern, WatchOptions{}, func(e jetstream.KeyValueEntry) error {
+		if found[e.Key()] = e; !markers && e.Operation() != jetstream.KeyValuePut {
+			delete(found, e.Key())
+		}
 		return nil
 	})
 	return found, err
@@ -122,7 +123,7 @@ func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]C
 	for range min(writersMax, len(changes)) {
 		writers.Go(func() {
 			for i := range next {
-				results[i].Revision, results[i].Err = c.write(ctx, b, &changes[i])
+				results[i].Revision, results[i].Err = b.apply(ctx, &changes[i])
 			}
 		})
 	}
@@ -151,28 +152,16 @@ func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]strin
 	return keys, err
 }
 
-// write puts or deletes one key with compare-and-swap, so it fails if the key was modified after the change was planned.
-func (c Client) write(ctx context.Context, b jetstream.KeyValue, change *Change) (uint64, error) {
+// apply puts or deletes one key with compare-and-swap, so it fails if the key was modified after the change was planned.
+func (w *Writer) apply(ctx context.Context, change *Change) (uint64, error) {
 	var revision uint64
 	if change.Before != nil {
 		revision = change.Before.Revision()
 	}
-	if kv.ValidKey(change.Key) {
-		if change.After == nil {
-			return 0, b.Delete(ctx, change.Key, writeOption{KVDeleteOpt: jetstream.LastRevision(revision), revision: revision})
-		}
-		return b.Update(ctx, change.Key, change.After, revision)
+	// The key is not validated, because other clients may have written keys that nats.go rejects.
+	if change.After == nil {
+		_, err := w.send(ctx, natskv.Entry{Key: change.Key, Operation: kv.Delete}, &revision)
+		return mismatch(0, err)
 	}
-	// Publish directly, because nats.go's KV API rejects this key. The server accepts such keys, so other clients may
-	// have written them.
-	m := nats.NewMsg(c.putSubject(b.Bucket(), change.Key))
-	c.annotate(m.Header)
-	if m.Data = change.After; change.After == nil {
-		kv.Delete.SetHeaders(m.Header.Set)
-	}
-	ack, err := c.JS.PublishMsg(ctx, m, jetstream.WithExpectLastSequencePerSubject(revision))
-	if err != nil || change.After == nil {
-		return 0, err
-	}
-	return ack.Sequence, nil
+	return mismatch(w.send(ctx, natskv.Entry{Key: change.Key, Value: change.After}, &revision))
 }

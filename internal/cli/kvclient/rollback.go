@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -133,7 +132,8 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 // Roll carries out a rollback plan in as few transactions as possible, writing each key with compare-and-swap. It stops
 // at the first failure, and returns the results of the changes made until then.
 func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult, err error) {
-	if _, err := c.allowTransactions(ctx, c.Bucket); err != nil {
+	b, err := natskv.Open(ctx, c.JS, c.Bucket)
+	if err != nil {
 		return nil, Explain(err, c.Bucket, "")
 	}
 	for len(results) < len(plan.Changes) {
@@ -141,18 +141,13 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 		if err != nil {
 			return results, err
 		}
-		var messages []*nats.Msg
-		var large []member
-		for i, m := range c.batchMessages(c.Bucket, batch) {
-			if c.fits(m, plan.config) {
-				messages = append(messages, m)
-			} else {
-				messages, large = append(messages, c.split(m)...), append(large, batch[i])
-			}
+		ops := c.ops(batch)
+		for i := range ops {
+			ops[i].Splittable = true
 		}
-		revision, err := c.sendBatch(ctx, messages)
+		revision, err := b.Commit(ctx, ops)
 		if err != nil {
-			return results, c.explainRoll(err, large)
+			return results, c.explainRoll(err)
 		}
 		for i := range batch {
 			results = append(results, ChangeResult{Revision: revision - uint64(len(batch)-1-i)})
@@ -161,19 +156,18 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 	return results, nil
 }
 
-// explainRoll turns the error of a rollback transaction into advice for the user. large lists the transaction's writes
-// whose values were split over several messages.
-func (c Past) explainRoll(err error, large []member) error {
+// explainRoll turns the error of a rollback transaction into advice for the user.
+func (c Past) explainRoll(err error) error {
+	var largest *natskv.PartsError
 	var refused *jetstream.APIError
 	switch {
 	case natskv.Conflict(err):
 		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the rollback was previewed", c.Bucket)}
-	case len(large) == 0 || !errors.As(err, &refused):
+	case !errors.As(err, &largest) || !errors.As(err, &refused):
 		return Explain(err, c.Bucket, "")
 	}
-	largest := slices.MaxFunc(large, func(a, b member) int { return len(a.value) - len(b.value) })
 	e := &cli.Error{Code: cli.ExitGeneral,
-		Err: fmt.Errorf("key %s is too large for a transaction (%s)", largest.key, cli.Plural(len(largest.value), "byte"))}
+		Err: fmt.Errorf("key %s is too large for a transaction (%s)", largest.Key, cli.Plural(largest.Size, "byte"))}
 	switch uint16(refused.ErrorCode) {
 	case api.ErrMessageExceedsMaximum.ErrCode:
 		e.Hints = []string{"it exceeds the bucket's --max-value-size or the server's max_payload; raise the limit, or use a filter that excludes the key"}
@@ -189,8 +183,8 @@ func (c Past) explainRoll(err error, large []member) error {
 	return e
 }
 
-// batch returns the messages of one transaction. It takes as many changes from the start of the list as fit.
-func (plan *Rollback) batch(changes []Change) (batch []member, err error) {
+// batch returns the steps of one transaction. It takes as many changes from the start of the list as fit.
+func (plan *Rollback) batch(changes []Change) (batch []Step, err error) {
 	size := 0
 	for _, change := range changes[:min(len(changes), rollbackChangesMax)] {
 		if size += rollbackOverhead + len(change.Key) + len(change.After); size > rollbackBytesMax && len(batch) > 0 {
@@ -200,7 +194,7 @@ func (plan *Rollback) batch(changes []Change) (batch []member, err error) {
 		if err != nil {
 			return nil, err
 		}
-		batch = append(batch, member{Step: step})
+		batch = append(batch, step)
 	}
 	return batch, nil
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatkv/cleat/embedded"
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // retainedBucket is a client of a real server whose bucket B has a retention window.
@@ -347,7 +348,7 @@ func TestPartsNeedTheFormat(t *testing.T) {
 	if err = b.sendParts("id", "Part=1 0 4|fo", "Part=1 2 4|ur"); !refusedWith(err, api.ErrBatchPartsHeld) {
 		t.Fatalf("parts at a held format: %v", err)
 	}
-	err = Past{Bucket: "B"}.explainRoll(err, []member{{Step: Step{key: "k"}}})
+	err = Past{Bucket: "B"}.explainRoll(&natskv.PartsError{Key: "k", Err: err})
 	if text := err.Error(); !strings.Contains(text, "key k ") || !strings.Contains(text, "format 10") {
 		t.Errorf("the error names no key or no format: %v", err)
 	}

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
@@ -23,8 +21,8 @@ type Info struct {
 
 // List returns the held locks of a bucket, sorted by key. A program needs only a leased key to hold a lock, so every
 // leased key is listed.
-func List(ctx context.Context, session *cli.Session, bucket string) ([]Info, error) {
-	b, err := openBucket(ctx, kvclient.Client{Session: session}, bucket)
+func List(ctx context.Context, js natskv.API, bucket string) ([]Info, error) {
+	b, err := openBucket(ctx, js, bucket)
 	if err != nil {
 		return nil, err
 	}

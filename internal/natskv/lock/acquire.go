@@ -1,8 +1,8 @@
 package lock
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,8 +13,6 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -50,8 +48,8 @@ type Options struct {
 type contender struct {
 	*state
 	Options
-	client    kvclient.Client
-	attempts  *kvclient.Attempts
+	js        natskv.API
+	attempts  *natskv.Attempts
 	id        string
 	start     time.Time
 	opened    time.Time // when the bucket's information was read
@@ -62,18 +60,20 @@ type contender struct {
 }
 
 // open returns the state of a lock. It retries during a failover until a deadline, if that is not zero.
-func open(ctx context.Context, client kvclient.Client, bucket, key string, until time.Time, notify func(string)) (*state, error) {
+func open(ctx context.Context, js natskv.API, bucket, key string, until time.Time, notify func(string)) (*state, error) {
 	if !kv.ValidKey(key) {
 		return nil, jetstream.ErrInvalidKey
 	}
 	if strings.Contains(key+".", "._cleat.") {
-		return nil, cli.Usagef("invalid key %q: the token _cleat is reserved for the lock's own keys", key)
+		return nil, errInvalid.Errorf("invalid key %q: the token _cleat is reserved for the lock's own keys", key)
 	}
 	var s *state
-	err := client.Persist(ctx, "open bucket "+bucket, until, notify, func() error {
-		b, err := openBucket(ctx, client, bucket)
+	retrying := func(err error) { notify(fmt.Sprintf("cannot open bucket %s yet, will retry: %v", bucket, err)) }
+	err := js.Persist(ctx, until, retrying, func() error {
+		b, err := openBucket(ctx, js, bucket)
 		if err == nil {
 			s, err = newState(ctx, b, key)
+			err = b.Resolve(ctx, err)
 		}
 		return err
 	})
@@ -81,25 +81,22 @@ func open(ctx context.Context, client kvclient.Client, bucket, key string, until
 }
 
 // openBucket rejects a bucket that is a mirror, because a mirror may lag behind its origin.
-func openBucket(ctx context.Context, client kvclient.Client, bucket string) (*natskv.Bucket, error) {
-	b, err := natskv.Open(ctx, client.JS, bucket)
+func openBucket(ctx context.Context, js natskv.API, bucket string) (*natskv.Bucket, error) {
+	b, err := natskv.Open(ctx, js, bucket)
 	if err == nil && b.Info.Config.Mirror != nil {
-		return nil, &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("bucket %s mirrors stream %s and may lag behind it", bucket, b.Info.Config.Mirror.Name),
-			Hints: []string{"use the origin bucket, with --js-domain DOMAIN if it is in another domain"}}
+		return nil, ErrMirror.Errorf("bucket %s mirrors stream %s and may lag behind it", bucket, b.Info.Config.Mirror.Name)
 	}
 	return b, err
 }
 
-// Acquire waits for a lock and then renews it until Release. It fails with cli.ExitConflict if it gives up.
-func Acquire(ctx context.Context, session *cli.Session, o Options) (*Lock, error) {
-	session.Tolerate(kvclient.LeaseSubject)
-	session.Tolerate(queueSuffix)
-	c := &contender{Options: o, client: kvclient.Client{Session: session}, id: nuid.Next(), start: time.Now()}
+// Acquire waits for a lock and then renews it until Release. It fails with ErrHeld if it gives up.
+func Acquire(ctx context.Context, js natskv.API, o Options) (*Lock, error) {
+	c := &contender{Options: o, js: js, id: nuid.Next(), start: time.Now()}
 	var until time.Time
 	if o.Wait != Forever {
 		until = c.start.Add(o.Wait)
 	}
-	s, err := open(ctx, c.client, o.Bucket, o.Key, until, o.Notify)
+	s, err := open(ctx, c.js, o.Bucket, o.Key, until, o.Notify)
 	if err != nil {
 		return nil, err
 	}
@@ -107,12 +104,12 @@ func Acquire(ctx context.Context, session *cli.Session, o Options) (*Lock, error
 	if limit := s.bucket.Info.Config.MaxAge; limit > 0 && limit < c.TTL {
 		if limit < TTLMin {
 			s.stop()
-			return nil, cli.Usagef("bucket %s removes keys after %s, but a lock needs at least %s", o.Bucket, limit, TTLMin)
+			return nil, errInvalid.Errorf("bucket %s removes keys after %s, but a lock needs at least %s", o.Bucket, limit, TTLMin)
 		}
 		c.TTL = limit
 		c.Notify(fmt.Sprintf("the lock's TTL is %s, because bucket %s removes keys after that time", limit, o.Bucket))
 	}
-	c.attempts, c.unleased = c.client.Attempts(c.TTL), c.valueExpires()
+	c.attempts, c.unleased = c.js.Attempts(c.TTL), c.valueExpires()
 	if err := c.wait(ctx); err != nil {
 		_ = c.leave() // Whatever remains expires.
 		return nil, err
@@ -128,7 +125,7 @@ func (c *contender) wait(ctx context.Context) error {
 	announced, warned := false, false
 	for {
 		var err error
-		wake := c.turnAt()
+		wake, failover := c.turnAt(), c.js.Attempt()
 		free := !c.occupied() && !time.Now().Before(wake)
 		switch expired := c.Wait != Forever && time.Since(c.start) >= c.Wait; {
 		case ctx.Err() != nil:
@@ -141,7 +138,7 @@ func (c *contender) wait(ctx context.Context) error {
 			}
 			wake = time.Now().Add(retryPause)
 		case expired && !c.abandoned():
-			return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s is %s", c.name(), c.holder())}
+			return ErrHeld.Errorf("%s is %s", c.name(), c.holder())
 		default:
 			if !announced {
 				announced = true
@@ -155,21 +152,19 @@ func (c *contender) wait(ctx context.Context) error {
 				wake = end
 			}
 		}
-		if changed := c.sleep(ctx, wake); c.interrupted {
+		if changed := c.sleep(ctx, wake); c.interrupted || !changed && c.occupied() {
 			err = c.refresh(ctx)
-		} else if !changed && c.occupied() {
-			err = c.read(ctx, c.Key)
 		}
 		switch failure = nil; {
 		case err == nil, natskv.Conflict(err), ctx.Err() != nil:
-		case !c.transient(err):
+		case !c.transient(ctx, err):
 			return err
 		default:
 			if failure = err; !warned && c.Wait != 0 {
 				warned = true
 				c.Notify(fmt.Sprintf("cannot acquire %s yet, will retry: %v", c.name(), err))
 			}
-			natskv.Failover(c.bucket.Conn(), err, true)
+			failover(err, true)
 		}
 	}
 }
@@ -189,20 +184,8 @@ func (c *contender) sleep(ctx context.Context, wake time.Time) bool {
 }
 
 // transient reports whether a request that failed with err may succeed if it is retried, for example after a failover.
-func (c *contender) transient(err error) bool {
-	var reply *jetstream.APIError
-	switch {
-	case c.client.Conn.IsClosed(), cli.ExitCode(c.client.Explain(err)) == cli.ExitAuth, errors.Is(err, nats.ErrMaxPayload):
-		return false
-	case errors.As(err, &reply):
-		return reply.ErrorCode == natskv.CodeUnavailable
-	case errors.Is(err, nats.ErrNoResponders):
-		ctx, cancel := context.WithTimeout(context.Background(), c.client.Timeout)
-		defer cancel()
-		_, err := natskv.Open(ctx, c.client.JS, c.Bucket)
-		return !errors.Is(err, jetstream.ErrBucketNotFound)
-	}
-	return true
+func (c *contender) transient(ctx context.Context, err error) bool {
+	return !c.js.Conn().IsClosed() && natskv.Temporary(c.bucket.Resolve(ctx, err))
 }
 
 // turnAt returns the earliest time at which this contender may try to take the lock. The result is valid until one of
@@ -219,7 +202,8 @@ func (c *contender) turnAt() time.Time {
 	case ahead < 0:
 		ahead = len(queue)
 	}
-	return c.expiry().Add(time.Duration(min(ahead, turnsMax)) * turn)
+	free := later(c.expiry(), c.rewound.Add(cmp.Or(c.rewoundTTL, c.TTL)))
+	return free.Add(time.Duration(min(ahead, turnsMax)) * turn)
 }
 
 // owns reports whether the lock's key was written by this contender.
@@ -260,7 +244,7 @@ func (c *contender) holder() string {
 
 // claim takes the lock. It writes the guard and then the lock's own key, whose new revision is the fencing token.
 func (c *contender) claim(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.client.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.js.Timeout())
 	defer cancel()
 	if err := c.obtainLease(ctx); err != nil {
 		return err
@@ -284,13 +268,11 @@ func (c *contender) claim(ctx context.Context) error {
 	switch {
 	case natskv.Conflict(err) && !c.owns():
 		_ = c.revokeLease(ctx) // If this fails, the next claim reuses the lease.
-	case leaseEnded(err), err == nil && !fresh():
-		return errSlow
+	case natskv.LeaseEnded(err), err == nil && !fresh():
+		return ErrSlow
 	}
 	return err
 }
-
-var errSlow = errors.New("the server took more than half of the lock's TTL to respond; use a longer --ttl")
 
 func (c *contender) writeGuard(ctx context.Context) error {
 	if c.unleased {
@@ -303,7 +285,7 @@ func (c *contender) writeGuard(ctx context.Context) error {
 // if it replaces an older revision. In a bucket with history that requires a purge, so releaseGuard falls back to one.
 func (c *contender) releaseGuard(ctx context.Context) error {
 	err := c.swap(ctx, &natskv.Entry{Key: c.Key + guardSuffix, Operation: kv.Delete})
-	if refused(err) && !natskv.Conflict(err) {
+	if natskv.Refused(err) && !natskv.Conflict(err) {
 		err = c.swap(ctx, &natskv.Entry{Key: c.Key + guardSuffix, Operation: kv.Purge})
 	}
 	return err
@@ -362,7 +344,7 @@ func (c *contender) enqueue(ctx context.Context) {
 // editQueue adds or removes waiters in the lock's queue. It ignores failures, because the queue affects only the order
 // in which waiters get the lock, not mutual exclusion.
 func (c *contender) editQueue(ctx context.Context, edit func([]string) []string) {
-	ctx, cancel := context.WithTimeout(ctx, min(c.client.Timeout, c.TTL/renewalsPerTTL))
+	ctx, cancel := context.WithTimeout(ctx, min(c.js.Timeout(), c.TTL/renewalsPerTTL))
 	defer cancel()
 	for {
 		before := c.queue()
@@ -376,7 +358,7 @@ func (c *contender) editQueue(ctx context.Context, edit func([]string) []string)
 // leave gives up the lock or the place in the queue, and stops the watches.
 func (c *contender) leave() error {
 	defer c.stop()
-	ctx, cancel := context.WithTimeout(context.Background(), min(c.client.Timeout, c.TTL))
+	ctx, cancel := context.WithTimeout(context.Background(), min(c.js.Timeout(), c.TTL))
 	defer cancel()
 	c.editQueue(ctx, func(ids []string) []string {
 		return slices.DeleteFunc(ids, func(id string) bool { return id == c.waiter() })
@@ -396,7 +378,7 @@ func (c *contender) leave() error {
 			return nil
 		}
 		if err != nil && !natskv.Conflict(err) {
-			if ctx.Err() != nil || !c.transient(err) {
+			if ctx.Err() != nil || !c.transient(ctx, err) {
 				return err
 			}
 			c.sleep(ctx, time.Now().Add(retryPause))

@@ -2,16 +2,11 @@ package lock
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
@@ -25,6 +20,7 @@ type Lock struct {
 	Token uint64 // higher than that of every earlier holder
 
 	c       *contender
+	lease   string // "" for an unleased lock
 	lost    context.Context
 	lose    context.CancelCauseFunc
 	stop    context.CancelFunc
@@ -39,7 +35,7 @@ type Lock struct {
 }
 
 func hold(c *contender) *Lock {
-	l := &Lock{Token: c.value.Revision, c: c, stopped: make(chan struct{}), extends: make(chan struct{}, 1)}
+	l := &Lock{Token: c.value.Revision, c: c, lease: c.leaseID(), stopped: make(chan struct{}), extends: make(chan struct{}, 1)}
 	l.mu.renewed = c.renewed()
 	l.lost, l.lose = context.WithCancelCause(context.Background())
 	ctx, stop := context.WithCancel(l.lost)
@@ -57,13 +53,32 @@ func (l *Lock) Lost() <-chan struct{} { return l.lost.Done() }
 // Err returns nil until the lock is lost.
 func (l *Lock) Err() error { return context.Cause(l.lost) }
 
+// ErrAt marks the lock as lost if the time t has passed, and returns l.Err.
+func (l *Lock) ErrAt(t time.Time) error {
+	if !time.Now().Before(t) {
+		l.lose(l.expired())
+	}
+	return l.Err()
+}
+
+// Holds reports whether the latest entry of the lock's key shows this holder.
+func (l *Lock) Holds(e *natskv.Entry) bool {
+	return claimOf(e).id == l.c.id || l.lease != "" && leaseOf(e) == l.lease && e.Revision == l.Token
+}
+
+// Extended is signaled after a renewal has moved Deadline.
+func (l *Lock) Extended() <-chan struct{} { return l.extends }
+
+// Options returns the options in effect. The bucket's TTL may have shortened the lock's.
+func (l *Lock) Options() Options { return l.c.Options }
+
 // Deadline returns the time by which the holder must have stopped all work unless the lease is renewed: 90% of the TTL
 // after the last renewal. The other 10% is a margin for scheduling delays and for clocks that run at different rates.
 func (l *Lock) Deadline() time.Time { return l.renewed().Add(l.c.TTL / 10 * 9) }
 
-// giveUpAt returns the time at which the lock counts as lost unless its lease is renewed. It is earlier than Deadline,
+// GiveUpAt returns the time at which the lock counts as lost unless its lease is renewed. It is earlier than Deadline,
 // so that the holder has time to stop in an orderly way.
-func (l *Lock) giveUpAt() time.Time { return l.renewed().Add(l.c.TTL / 4 * 3) }
+func (l *Lock) GiveUpAt() time.Time { return l.renewed().Add(l.c.TTL / 4 * 3) }
 
 func (l *Lock) renewed() time.Time {
 	l.mu.Lock()
@@ -82,7 +97,7 @@ func (l *Lock) Release() error {
 func (l *Lock) keep(ctx context.Context) {
 	c := l.c
 	// Declare the lock lost from a timer, so that a blocked renewal request cannot delay the notification.
-	giveUp := time.AfterFunc(time.Until(l.giveUpAt()), func() { l.lose(l.expired()) })
+	giveUp := time.AfterFunc(time.Until(l.GiveUpAt()), func() { l.lose(l.expired()) })
 	defer giveUp.Stop()
 
 	// This process got the lock although other waiters were ahead of it, so they may be dead. Remove them from the
@@ -98,7 +113,12 @@ func (l *Lock) keep(ctx context.Context) {
 		}
 		if c.renewed().After(l.renewed()) && giveUp.Stop() {
 			l.extend(c.renewed())
-			giveUp.Reset(time.Until(l.giveUpAt()))
+			giveUp.Reset(time.Until(l.GiveUpAt()))
+		}
+		if c.interrupted && time.Since(l.renewed()) < c.TTL/renewalsPerTTL { // A due renewal comes first.
+			if c.interrupted = c.attempts.Do(ctx, c.checkHistory) != nil; !c.interrupted {
+				continue
+			}
 		}
 		if c.sleep(ctx, later(retryAt, l.renewed().Add(c.TTL/renewalsPerTTL))) || ctx.Err() != nil {
 			continue
@@ -130,7 +150,7 @@ func (l *Lock) check() error {
 	case id == "":
 		reason = "its renewals were removed from the bucket"
 	}
-	return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("lost %s: %s", c.name(), reason)}
+	return ErrTaken.Errorf("lost %s: %s", c.name(), reason)
 }
 
 // noteRefusal records the outcome of a renewal for the error that reports a lost lock.
@@ -138,7 +158,7 @@ func (l *Lock) noteRefusal(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.refusal = nil
-	if refused, ok := errors.AsType[*jetstream.APIError](err); ok && refused.ErrorCode != natskv.CodeUnavailable && !natskv.Conflict(err) {
+	if natskv.Answered(err) && natskv.Refused(err) && !natskv.Conflict(err) {
 		l.mu.refusal = err
 	}
 }
@@ -147,15 +167,14 @@ func (l *Lock) noteRefusal(err error) {
 func (l *Lock) expired() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mu.refusal != nil {
-		e := &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: the server rejected its renewal: %w", l.c.name(), l.mu.refusal)}
-		if l.c.unleased {
-			e.Hints = []string{"without a lease, each renewal is a write, so it must fit the bucket's limits and the account's storage quota"}
-		}
-		return e
+	if l.mu.refusal == nil {
+		return ErrExpired.Errorf("lost %s: it could not be renewed in time", l.c.name())
 	}
-	return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: it could not be renewed in time", l.c.name()),
-		Hints: []string{"a longer --ttl survives longer outages"}}
+	kind := errLeaseRefused
+	if l.c.unleased {
+		kind = ErrWriteRefused
+	}
+	return kind.Errorf("lost %s: the server rejected its renewal: %w", l.c.name(), l.mu.refusal)
 }
 
 func (l *Lock) extend(renewed time.Time) {

@@ -6,8 +6,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Leader is the holder of a lock. The zero value means that there is none.
@@ -17,14 +16,14 @@ type Leader struct {
 }
 
 // Observe calls fn with the current leader and with every change, until ctx is done or fn fails.
-func Observe(ctx context.Context, session *cli.Session, bucket, key string, notify func(string), fn func(Leader) error) error {
-	s, err := open(ctx, kvclient.Client{Session: session}, bucket, key, time.Time{}, notify)
+func Observe(ctx context.Context, js natskv.API, bucket, key string, notify func(string), fn func(Leader) error) error {
+	s, err := open(ctx, js, bucket, key, time.Time{}, notify)
 	if err != nil {
 		return err
 	}
 	defer s.stop()
-	closed := session.Conn.StatusChanged(nats.CLOSED)
-	defer session.Conn.RemoveStatusListener(closed)
+	closed := js.Conn().StatusChanged(nats.CLOSED)
+	defer js.Conn().RemoveStatusListener(closed)
 	var shown *Leader
 	for {
 		var leader Leader

@@ -1,4 +1,5 @@
-package lock
+// Package job runs a command under a lock, and stops it before the lock can pass to another holder.
+package job
 
 import (
 	"cmp"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv/lock"
 	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
@@ -24,17 +26,17 @@ const (
 // Run runs a command under the lock, forwards signals to it, and returns its exit code. When Run returns, no process of
 // the job is left, except daemons after a normal exit. Processes that outlive the command may run for linger; if they
 // must then be killed, Run fails. If the lock is lost before the job ends, Run returns the reason (l.Err).
-func (l *Lock) Run(cmd *exec.Cmd, signals <-chan os.Signal, linger time.Duration) (int, error) {
+func Run(l *lock.Lock, cmd *exec.Cmd, signals <-chan os.Signal, linger time.Duration) (int, error) {
 	cmd.Env = append(cmd.Environ(), "CLEAT_FENCING_TOKEN="+strconv.FormatUint(l.Token, 10))
-	if err := l.errAt(l.giveUpAt()); err != nil {
+	if err := l.ErrAt(l.GiveUpAt()); err != nil {
 		return 0, err
 	}
 	job, err := child.StartJob(cmd, l.Deadline())
 	if err != nil {
-		return 0, cmp.Or(l.errAt(l.giveUpAt()), err)
+		return 0, cmp.Or(l.ErrAt(l.GiveUpAt()), err)
 	}
 	defer job.Close()
-	r := &run{lock: l, job: job, linger: linger, exited: job.Exited(), lost: l.Lost()}
+	r := &run{options: l.Options(), job: job, linger: linger, exited: job.Exited(), lost: l.Lost()}
 	for pause := pollMin; r.exited != nil || job.Running(); {
 		var poll <-chan time.Time
 		if !r.killAt.IsZero() {
@@ -43,7 +45,7 @@ func (l *Lock) Run(cmd *exec.Cmd, signals <-chan os.Signal, linger time.Duration
 		select {
 		case sig := <-signals:
 			r.forward(sig)
-		case <-l.extends:
+		case <-l.Extended():
 			job.Extend(l.Deadline())
 		case <-r.lost:
 			r.lost = nil
@@ -56,7 +58,7 @@ func (l *Lock) Run(cmd *exec.Cmd, signals <-chan os.Signal, linger time.Duration
 		}
 	}
 	// If this process was paused past the deadline, the watchdog has killed the job.
-	if err := cmp.Or(l.errAt(l.Deadline()), r.err); err != nil || !r.cut {
+	if err := cmp.Or(l.ErrAt(l.Deadline()), r.err); err != nil || !r.cut {
 		return r.code, err
 	}
 	return r.code, &cli.Error{Code: cmp.Or(r.code, cli.ExitGeneral),
@@ -64,17 +66,9 @@ func (l *Lock) Run(cmd *exec.Cmd, signals <-chan os.Signal, linger time.Duration
 		Hints: []string{"wait for them in the command, allow more time with --linger, or start a daemon with setsid"}}
 }
 
-// errAt marks the lock as lost if the time t has passed, and returns l.Err.
-func (l *Lock) errAt(t time.Time) error {
-	if !time.Now().Before(t) {
-		l.lose(l.expired())
-	}
-	return l.Err()
-}
-
-// run is the state of Lock.Run.
+// run is the state of Run.
 type run struct {
-	lock         *Lock
+	options      lock.Options
 	job          *child.Job
 	linger       time.Duration
 	exited, lost <-chan struct{} // each is set to nil once it has fired
@@ -143,6 +137,6 @@ func (r *run) enforce() {
 	}
 	if !r.warned && now.Sub(r.killAt) > strayGrace {
 		r.warned = true
-		r.lock.c.Notify(fmt.Sprintf("waiting for a process under %s that cannot be killed", r.lock.c.name()))
+		r.options.Notify(fmt.Sprintf("waiting for a process under %s > %s that cannot be killed", r.options.Bucket, r.options.Key))
 	}
 }

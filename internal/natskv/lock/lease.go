@@ -2,16 +2,11 @@ package lock
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
-
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
@@ -25,19 +20,6 @@ type lease struct {
 	irrevocable bool // the user may not revoke it, so it has to expire
 }
 
-// leaseEnded reports whether a request failed because its lease, or the lease's bucket, does not exist.
-func leaseEnded(err error) bool {
-	return natskv.HasCode(err, api.ErrLeaseNotFound.ErrCode, api.ErrStreamNotFound.ErrCode)
-}
-
-// refused reports whether a request failed for a reason other than an outage.
-func refused(err error) bool {
-	if reply, ok := errors.AsType[*jetstream.APIError](err); ok {
-		return reply.ErrorCode != natskv.CodeUnavailable
-	}
-	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, cli.ErrDenied)
-}
-
 // obtainLease gives the contender a lease that it has just renewed, which proves that the user may renew it. If the
 // server refuses, the contender continues unleased.
 func (c *contender) obtainLease(ctx context.Context) (err error) {
@@ -45,21 +27,21 @@ func (c *contender) obtainLease(ctx context.Context) (err error) {
 		return nil
 	}
 	if c.lease.id == "" {
-		var granted api.LeaseResponse
+		var granted api.LeaseInfo
 		ttl := (c.TTL + time.Second - 1).Truncate(time.Second)
-		err = c.client.LeaseRequest(ctx, "GRANT", c.Bucket, "", api.LeaseGrantRequest{TTL: ttl}, &granted)
+		granted, err = c.js.GrantLease(ctx, c.Bucket, ttl)
 		c.lease.id = granted.ID
 	}
 	if err == nil {
 		sent := time.Now()
-		if err = c.client.LeaseRequest(ctx, "RENEW", c.Bucket, c.lease.id, nil, new(api.LeaseResponse)); err == nil {
+		if _, err = c.js.RenewLease(ctx, c.Bucket, c.lease.id); err == nil {
 			c.lease.renewed = sent
-		} else if leaseEnded(err) {
+		} else if natskv.LeaseEnded(err) {
 			c.lease = lease{}
-			return errSlow
+			return ErrSlow
 		}
 	}
-	if refused(err) {
+	if natskv.Refused(err) {
 		c.unleased = true
 		return nil
 	}
@@ -70,10 +52,9 @@ func (c *contender) obtainLease(ctx context.Context) (err error) {
 // A holder whose watch has not yet reported the key's deletion therefore still stops within the TTL that its successor
 // waits.
 func (c *contender) keepLease(ctx context.Context) error {
-	var reply api.LeaseResponse
 	sent := time.Now()
-	switch err := c.client.LeaseRequest(ctx, "RENEW", c.Bucket, c.lease.id, nil, &reply); {
-	case leaseEnded(err):
+	switch reply, err := c.js.RenewLease(ctx, c.Bucket, c.lease.id); {
+	case natskv.LeaseEnded(err):
 		c.lease.ended = true
 		return nil
 	case err != nil:
@@ -112,10 +93,10 @@ func (c *contender) revokeLease(ctx context.Context) error {
 	if c.lease.id == "" {
 		return nil
 	}
-	switch err := c.client.LeaseRequest(ctx, "REVOKE", c.Bucket, c.lease.id, nil, new(api.LeaseRevokeResponse)); {
-	case err == nil, leaseEnded(err):
+	switch _, err := c.js.RevokeLease(ctx, c.Bucket, c.lease.id, ""); {
+	case err == nil, natskv.LeaseEnded(err):
 		c.lease = lease{}
-	case refused(err):
+	case natskv.Refused(err):
 		c.lease.irrevocable = true
 	default:
 		return err

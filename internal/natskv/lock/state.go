@@ -3,7 +3,6 @@ package lock
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,14 +11,13 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 const (
-	guardSuffix = "._cleat.lease"
-	queueSuffix = "._cleat.queue"
+	guardSuffix = kv.LockGuardSuffix
+	queueSuffix = kv.LockQueueSuffix
 
 	// claimHeader marks a key's value as an unleased lock. The header contains the holder's ID and TTL. If the holder has
 	// rewritten the key, which changes its revision, the header also contains the original fencing token.
@@ -96,20 +94,26 @@ type state struct {
 	value, guard, waiters sighting
 	interrupted           bool // a watch was interrupted since the last refresh
 
+	history    string        // the id of the bucket's history
+	rewound    time.Time     // when a new history may have dropped the keys of a running holder
+	rewoundTTL time.Duration // of the last holder known before that
+
 	changes chan *natskv.Entry // nil reports an interruption
 	stop    func()
 }
 
 // newState reads a lock's keys and starts to watch them. The caller must call stop.
 func newState(ctx context.Context, b *natskv.Bucket, key string) (*state, error) {
-	s := &state{bucket: b, key: key, changes: make(chan *natskv.Entry)}
-	if err := s.refresh(ctx); err != nil {
+	s := &state{bucket: b, key: key, history: b.History.ID, changes: make(chan *natskv.Entry)}
+	if h := b.History; h.Cause == api.CauseMemoryLost { // The other causes involve an operator, and outlast a TTL.
+		s.rewound = time.Now().Add(-max(0, b.Info.TimeStamp.Sub(h.Time)))
+	}
+	if err := s.readAll(ctx); err != nil {
 		return nil, err
 	}
 	for _, e := range []*natskv.Entry{s.guard.Entry, s.waiters.Entry} {
 		if e.Exists() {
-			return nil, &cli.Error{Code: cli.ExitConflict, Hints: []string{"delete it, or choose another name for the lock"},
-				Err: fmt.Errorf("key %s > %s has a value, but the lock needs that key for itself", b.Name, e.Key)}
+			return nil, ErrKeyInUse.Errorf("key %s > %s has a value, but the lock needs that key for itself", b.Name, e.Key)
 		}
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -156,11 +160,31 @@ func (s *state) see(e *natskv.Entry) {
 	}
 }
 
-// refresh rereads all keys. It is needed after an interruption, because a recreated bucket has lower revisions.
+// refresh rereads all keys. It is needed after an interruption, because a new history may have lower revisions.
 func (s *state) refresh(ctx context.Context) error {
-	err := s.read(ctx, s.key+guardSuffix, s.key, s.key+queueSuffix)
+	err := s.checkHistory(ctx)
+	if err == nil {
+		err = s.readAll(ctx)
+	}
 	s.interrupted = s.interrupted && err != nil
 	return err
+}
+
+// checkHistory rereads all keys if the bucket has a new history.
+func (s *state) checkHistory(ctx context.Context) error {
+	now, err := s.bucket.Reopen(ctx)
+	if err != nil || now.History.ID == s.history {
+		return err
+	}
+	s.rewound, s.rewoundTTL = time.Now(), max(s.rewoundTTL, s.currentGuard().TTL)
+	if err = s.readAll(ctx); err == nil {
+		s.history = now.History.ID
+	}
+	return err
+}
+
+func (s *state) readAll(ctx context.Context) error {
+	return s.read(ctx, s.key+guardSuffix, s.key, s.key+queueSuffix)
 }
 
 // read refreshes the cached entries of keys from the server. Unlike a watch, it notices entries that were removed

@@ -1,4 +1,4 @@
-package cli
+package natskv
 
 import (
 	"context"
@@ -34,7 +34,7 @@ func TestViolationEndsOnlyItsOwnWaits(t *testing.T) {
 	} {
 		c := &Conn{Conn: new(nats.Conn), apiPrefix: "custom."}
 		ctx, cancel := c.Await(t.Context(), tc.inbox, tc.pattern)
-		c.deny(c.Conn, violation(tc.operation, tc.denied))
+		c.Deny(violation(tc.operation, tc.denied))
 		if errors.Is(ctx.Err(), ErrDenied) != tc.ends {
 			t.Errorf("%+v: the wait's error is %v", tc, ctx.Err())
 		}
@@ -45,25 +45,15 @@ func TestViolationEndsOnlyItsOwnWaits(t *testing.T) {
 }
 
 func TestDenialIsATimeoutInDerivedContexts(t *testing.T) {
-	c := new(Conn)
+	c := &Conn{Conn: new(nats.Conn)}
 	ctx, cancel := c.Await(t.Context(), SharedInbox, "a")
 	defer cancel()
 	derived, stop := context.WithTimeout(ctx, time.Minute)
 	defer stop()
-	c.deny(nil, violation("Publish", "a"))
+	c.Deny(violation("Publish", "a"))
 	<-derived.Done()
-	if err := derived.Err(); !errors.Is(err, ErrDenied) || ExitCode(err) != ExitUnavailable {
+	if err := derived.Err(); !errors.Is(err, ErrDenied) || !errors.Is(err, context.DeadlineExceeded) || !Denied(err) {
 		t.Errorf("the derived context ended with %v", err)
-	}
-}
-
-func TestStartedWatchOutlivesViolations(t *testing.T) {
-	c := new(Conn)
-	ctx, started := c.AwaitStart(t.Context(), "a")
-	started()
-	c.deny(nil, violation("Publish", "a"))
-	if err := ctx.Err(); err != nil {
-		t.Errorf("the watch ended with %v", err)
 	}
 }
 
@@ -78,9 +68,9 @@ func TestSharedInboxIsDeniedUntilReconnect(t *testing.T) {
 		}
 	}
 	reply := c.NewRespInbox()
-	c.deny(c.Conn, violation("Subscription", reply[:strings.LastIndexByte(reply, '.')]+".*"))
+	c.Deny(violation("Subscription", reply[:strings.LastIndexByte(reply, '.')]+".*"))
 	expect(SharedInbox, ErrDenied)
 	expect("_INBOX.own", nil)
-	c.disconnected()
+	c.Reconnects++
 	expect(SharedInbox, nil)
 }

@@ -1,0 +1,99 @@
+package natskv
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// API is the JetStream API of one connection: nats.go's methods, which here fail as soon as they are denied, and the
+// requests that nats.go lacks. It is safe for concurrent use.
+type API struct {
+	jetstream.JetStream
+	conn *Conn
+}
+
+// NewAPI binds js to conn, which must wrap js's connection and must not be in use yet.
+func NewAPI(js jetstream.JetStream, conn *Conn) API {
+	a := API{js, conn}
+	conn.apiPrefix = a.Prefix()
+	return a
+}
+
+// APIOf returns js itself if it is an API. Otherwise it returns an API that never reconnects js's connection.
+func APIOf(js jetstream.JetStream) API {
+	if a, ok := js.(API); ok {
+		return a
+	}
+	return NewAPI(js, &Conn{Conn: js.Conn()})
+}
+
+// Prefix returns the prefix of the API's subjects, with its final dot.
+func (a API) Prefix() string {
+	switch o := a.Options(); {
+	case o.Domain != "":
+		return "$JS." + o.Domain + ".API."
+	case o.APIPrefix != "":
+		return strings.TrimSuffix(o.APIPrefix, ".") + "."
+	}
+	return jetstream.DefaultAPIPrefix
+}
+
+// Timeout returns how long one request waits for its reply.
+func (a API) Timeout() time.Duration { return a.Options().DefaultTimeout }
+
+// Request sends an API request and decodes the reply. subject is relative to the prefix. A body other than a []byte is
+// encoded as JSON. body and reply may be nil.
+func (a API) Request(ctx context.Context, subject string, body, reply any) error {
+	m, err := a.send(ctx, subject, body, a.exchange)
+	if err != nil {
+		return err
+	}
+	return DecodeReply(m.Data, reply)
+}
+
+// send encodes a request, bounds it by the timeout, traces it, and has exchange obtain its reply.
+func (a API) send(ctx context.Context, subject string, body any, exchange func(context.Context, string, []byte) (*nats.Msg, error)) (m *nats.Msg, err error) {
+	data, raw := body.([]byte)
+	if !raw && body != nil {
+		if data, err = json.Marshal(body); err != nil {
+			return nil, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, a.Timeout())
+	defer cancel()
+	trace := a.Options().ClientTrace
+	if trace != nil && trace.RequestSent != nil {
+		trace.RequestSent(a.Prefix()+subject, data)
+	}
+	if m, err = exchange(ctx, subject, data); err == nil && trace != nil && trace.ResponseReceived != nil {
+		trace.ResponseReceived(a.Prefix()+subject, m.Data, m.Header)
+	}
+	return m, err
+}
+
+func (a API) exchange(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
+	return a.conn.RequestWithContext(ctx, a.Prefix()+subject, body)
+}
+
+// DecodeReply decodes an API reply, or returns the error that it carries.
+func DecodeReply(b []byte, into any) error {
+	var refused struct {
+		Error *jetstream.APIError `json:"error"`
+	}
+	if err := json.Unmarshal(b, &refused); err != nil {
+		return fmt.Errorf("cannot decode the server's reply: %w", err)
+	}
+	if refused.Error != nil {
+		return refused.Error
+	}
+	if into == nil {
+		return nil
+	}
+	return json.Unmarshal(b, into)
+}

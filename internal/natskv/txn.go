@@ -1,0 +1,153 @@
+package natskv
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nuid"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// Errors of transactions.
+var (
+	ErrForeignOrigin = &Kind{ClassUnsupported, "the mirror's origin is in another domain or account"}
+	ErrAtomicDenied  = &Kind{ClassDenied, "the user may not enable transactions"}
+)
+
+// Op is one step of a transaction. A key's conditions must come before or with its first write.
+type Op struct {
+	Key       string
+	Value     []byte
+	Header    nats.Header
+	Operation kv.Operation
+	CheckOnly bool // the step writes nothing
+
+	Revision *uint64 // the revision that the key must have; 0 means no entry, not even a marker
+	Absent   bool    // the key must have no value: it is new or deleted
+
+	Splittable bool // a value that fits the size limits only without the batch headers is sent in parts
+}
+
+// Origin returns the bucket that takes b's transactions: b itself, or the start of its chain of mirrors.
+func (b *Bucket) Origin(ctx context.Context) (_ *Bucket, err error) {
+	for seen := map[string]bool{}; err == nil && b.Info.Config.Mirror != nil; {
+		m := b.Info.Config.Mirror
+		name, ok := kv.BucketName(m.Name)
+		if m.External != nil || !ok {
+			return nil, ErrForeignOrigin.Errorf("bucket %s mirrors stream %s in another domain or account", b.Name, m.Name)
+		} else if seen[name] {
+			return nil, ErrMirrorOfMirror
+		}
+		seen[name] = true
+		b, err = Open(ctx, b.js, name)
+	}
+	return b, err
+}
+
+// Commit applies one or more steps atomically, and returns the revision of the last write. b must be an Origin. After
+// an error, the transaction may still have been applied, unless Rejected(err) is true.
+func (b *Bucket) Commit(ctx context.Context, ops []Op) (revision uint64, err error) {
+	if err := b.allowAtomic(ctx); err != nil {
+		return 0, err
+	}
+	if ops, err = b.resolveAbsent(ctx, ops); err != nil {
+		return 0, err
+	}
+	var messages []*nats.Msg
+	var largest *PartsError
+	id, batch := nuid.Next(), members(ops)
+	for i, op := range batch {
+		m := b.message(&Entry{Key: op.Key, Value: op.Value, Header: op.Header, Operation: op.Operation}, op.Revision)
+		m.Header.Set(header.BatchID, id)
+		m.Header.Set(header.BatchSequence, strconv.Itoa(i+1))
+		if op.about != "" {
+			m.Header.Set(jetstream.ExpectedLastSubjSeqSubjHeader, b.ReadSubject(op.about))
+		}
+		if i == len(batch)-1 {
+			m.Header.Set(header.BatchCommit, "1")
+		}
+		if !op.Splittable || b.fits(m) {
+			messages = append(messages, m)
+		} else if messages = append(messages, b.split(m)...); largest == nil || len(op.Value) > largest.Size {
+			largest = &PartsError{Key: op.Key, Size: len(op.Value)}
+		}
+	}
+	if revision, err = b.sendBatch(ctx, messages); largest != nil && Answered(err) {
+		largest.Err = err
+		return 0, largest
+	}
+	return revision, err
+}
+
+// allowAtomic enables atomic batches on the bucket if necessary.
+func (b *Bucket) allowAtomic(ctx context.Context) error {
+	if b.Info.Config.AllowAtomicPublish {
+		return nil
+	}
+	now, err := b.Reopen(ctx)
+	if err != nil || now.Info.Config.AllowAtomicPublish {
+		return err
+	}
+	// Without the server's metadata, the update keeps a setting that was added since the configuration was read.
+	cfg := now.Info.Config
+	cfg.AllowAtomicPublish, cfg.Metadata = true, api.WithoutServerMetadata(cfg.Metadata)
+	if _, err = b.js.UpdateStream(ctx, cfg); Denied(err) {
+		return ErrAtomicDenied.Errorf("bucket %s does not have transactions enabled, and you lack the permission to enable them: %w", b.Name, err)
+	}
+	return err
+}
+
+// resolveAbsent returns the steps with each Absent condition expressed as a revision: that of the key's marker, or 0.
+func (b *Bucket) resolveAbsent(ctx context.Context, ops []Op) ([]Op, error) {
+	ops = slices.Clone(ops)
+	for i := range ops {
+		if op := &ops[i]; op.Absent {
+			e, err := b.Newest(ctx, op.Key)
+			if err != nil {
+				return nil, err
+			}
+			if op.Revision = new(uint64); !e.Exists() {
+				op.Revision = &e.Revision
+			}
+		}
+	}
+	return ops, nil
+}
+
+// Newest is like Last, and also works for a user who may watch the key but not get it.
+func (b *Bucket) Newest(ctx context.Context, key string) (*Entry, error) {
+	e, err := b.Last(ctx, key)
+	if Denied(err) {
+		e = &Entry{Key: key}
+		err = b.Scan(ctx, WatchOptions{Filter: key}, func(found *Entry) { e = found })
+	}
+	return e, err
+}
+
+// sendBatch publishes the messages of an atomic batch, and returns the revision of the last one.
+func (b *Bucket) sendBatch(ctx context.Context, messages []*nats.Msg) (uint64, error) {
+	var subjects []string
+	for _, m := range messages {
+		subjects = append(subjects, m.Subject)
+	}
+	w := b.js.conn.await(ctx, SharedInbox, subjects)
+	defer w.end()
+	last := len(messages) - 1
+	for _, m := range messages[:last] {
+		if err := b.Conn().PublishMsg(m); err != nil {
+			return 0, err
+		}
+	}
+	revision, err := b.publish(w, messages[last])
+	if HasCode(err, api.ErrAtomicIncomplete.ErrCode) { // The stream never saw a denied member.
+		err = cmp.Or(w.denied(), err)
+	}
+	return revision, err
+}
