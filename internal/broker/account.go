@@ -62,6 +62,9 @@ func (a *Account) insertWith(s *Sub, changed func(subj string)) {
 	a.announce(s, 1)
 	a.countService(s, 1)
 	a.observe(s, true)
+	if s.remote != nil || s.announced() {
+		a.DoubtDeliveries(s.subject)
+	}
 	changed(s.subject)
 	if a.imports.any.Load() {
 		a.shadow(s)

@@ -35,6 +35,8 @@ type Broker struct {
 	counters counters
 	present  directory
 
+	requestObserver atomic.Pointer[RequestObserver]
+
 	// Guard must be set before the first client connects. Without it, grants permit nothing.
 	Guard Guard
 

@@ -56,7 +56,8 @@ type Client struct {
 	// receive messages on them although they are not addressed to its user; see Interested.
 	requests, deliveries replies
 
-	presence atomic.Pointer[presence] // nil until it is bound
+	presence  atomic.Pointer[presence] // nil until it is bound
+	requested atomic.Int64             // see NoteRequest
 }
 
 type state struct {
@@ -263,8 +264,15 @@ func (c *Client) Publish(out *Batch, t *msgtrace.Trace, subj, reply, hdr, data [
 	if st.identity.Permissions != nil && !c.authorize(out, st, &m) {
 		return false
 	}
-	if out.route(st.account, c, m.Subject, "", m, true) == 0 && len(reply) > 0 && st.traits.NoResponders {
+	delivered := out.route(st.account, c, m.Subject, "", m, true) > 0
+	if len(reply) == 0 {
+		return true
+	}
+	if !delivered && st.traits.NoResponders {
 		c.respond(out, m.Reply, wire.NoResponders(m.Subject), nil)
+	}
+	if observe := st.account.broker.requestObserver.Load(); observe != nil {
+		(*observe)(c, m.Subject, m.Reply, data, delivered)
 	}
 	return true
 }

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -63,4 +64,75 @@ func (a *Account) ClientsAt(address string) (clients []*Client) {
 		}
 	}
 	return clients
+}
+
+// ClientsNamed returns this server's clients with the given Presence.Name that connected after a time.
+func (b *Broker) ClientsNamed(name uint64, after time.Time) (clients []*Client) {
+	d := &b.present
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, p := range d.byName[name] { // order: a set
+		if p.ended.IsZero() && p.opened.After(after) {
+			clients = append(clients, p.client)
+		}
+	}
+	return clients
+}
+
+// IsTool reports whether the connection has the default name of one of the operator's tools.
+func (c *Client) IsTool() bool {
+	name := c.Traits().Name
+	return name != "" && sharedName(name)
+}
+
+// NoteRequest records when the client sent a request that may have to wait, on a clock of the caller's choice.
+func (c *Client) NoteRequest(at int64) {
+	if c.requested.Load() != at {
+		c.requested.Store(at)
+	}
+}
+
+// LastRequest returns the time that was last passed to NoteRequest, or 0.
+func (c *Client) LastRequest() int64 { return c.requested.Load() }
+
+// HasOnlyInboxes reports whether all of the client's subscriptions are for replies. reply is the reply address of one
+// of its requests, which reveals a custom inbox prefix.
+func (c *Client) HasOnlyInboxes(reply string) bool {
+	reply, _ = SplitAddress(reply)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, s := range c.subs { // order: any will do
+		if s.queue != "" || !isInbox(s.subject, reply) {
+			return false
+		}
+	}
+	return true
+}
+
+// isInbox reports whether a subscription is an inbox of the client that used the reply subject.
+func isInbox(subj, reply string) bool {
+	parent := reply[:strings.LastIndexByte(reply, '.')+1]
+	if subj == reply || parent != "" && (subj == parent+"*" || subj == parent+">") {
+		return true
+	}
+	first, _, _ := strings.Cut(subj, ".")
+	return first == "_INBOX" || hasUniqueToken(subj) && (strings.HasPrefix(reply, first+".") || strings.HasPrefix(reply, answerPrefix))
+}
+
+// hasUniqueToken reports whether a subject has a token as long as the random id that client libraries put into inboxes.
+func hasUniqueToken(subj string) bool {
+	const idBytes = 22
+	return slices.ContainsFunc(strings.Split(subj, "."), func(token string) bool { return len(token) == idBytes })
+}
+
+// RequestObserver is called after a client's request was routed. Its arguments are valid only during the call.
+type RequestObserver func(c *Client, subject, reply string, body []byte, delivered bool)
+
+// ObserveRequests sets the observer of all clients' requests. nil removes it.
+func (b *Broker) ObserveRequests(fn RequestObserver) {
+	if fn == nil {
+		b.requestObserver.Store(nil)
+	} else {
+		b.requestObserver.Store(&fn)
+	}
 }

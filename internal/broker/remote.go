@@ -261,7 +261,9 @@ func (n *announcements) count(key interest, by int) {
 	if n.counts[key] = was + by; was+by == 0 {
 		delete(n.counts, key)
 	}
-	if was == 0 || was+by == 0 {
+	// An inbox gets a second subscription when its client reconnects before the old connection is closed. It is announced
+	// again, because the other servers must learn that messages may have been lost.
+	if was == 0 || was+by == 0 || by > 0 && key.queue == "" && (strings.HasPrefix(key.subject, "_INBOX.") || hasUniqueToken(key.subject)) {
 		for _, fn := range n.watchers {
 			(*fn)(key, by > 0)
 		}

@@ -1,6 +1,9 @@
 package broker
 
-import "sync/atomic"
+import (
+	"strings"
+	"sync/atomic"
+)
 
 // watch follows the interest in one subject. Changes raise dirty; the goroutine that raises it from zero
 // looks and reports until nobody raised it meanwhile. So reports never overlap, the last one is
@@ -10,6 +13,7 @@ type watch struct {
 	subject string
 	queue   string
 	fn      func(has bool)
+	doubt   func() // see WatchDeliveries; may be nil
 	dirty   atomic.Int64
 	last    bool // Owned by the goroutine that runs report.
 	gone    atomic.Bool
@@ -20,7 +24,14 @@ type watch struct {
 // block. A call that began before cancel may still end after it. To know the state to begin with,
 // ask Interest after WatchInterest.
 func (a *Account) WatchInterest(subj, queue string, fn func(has bool)) (cancel func()) {
-	w := &watch{account: a, subject: subj, queue: queue, fn: fn}
+	return a.WatchDeliveries(subj, queue, fn, nil)
+}
+
+// WatchDeliveries is like WatchInterest, and also calls doubt when a subscriber may have missed messages to the subject:
+// it has subscribed again, or a message to another server was dropped. Interest need not change then, because a client's
+// new subscription can arrive before its old one ends. doubt must neither block nor call the broker.
+func (a *Account) WatchDeliveries(subj, queue string, fn func(has bool), doubt func()) (cancel func()) {
+	w := &watch{account: a, subject: subj, queue: queue, fn: fn, doubt: doubt}
 	w.dirty.Store(1) // Holds reports back until the first state is known.
 	a.watches.Insert(subj, "", w)
 	w.last = a.Interest(subj, queue)
@@ -60,4 +71,17 @@ func (a *Account) interestChanged(subj string) {
 	for _, w := range mine {
 		w.report(1)
 	}
+}
+
+// DoubtDeliveries reports that the subscribers of a subject or pattern may have missed messages; see WatchDeliveries. It
+// ignores patterns that end in ">", which observe other clients' traffic. Remote.Forward may call it.
+func (a *Account) DoubtDeliveries(pattern string) {
+	if a.watches.Len() == 0 || strings.HasSuffix(pattern, ">") {
+		return
+	}
+	a.watches.Overlapping(pattern, func(w *watch) {
+		if w.doubt != nil {
+			w.doubt()
+		}
+	})
 }

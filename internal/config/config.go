@@ -61,6 +61,9 @@ type Config struct {
 	// ExclusiveGrants keeps subject permissions from opening buckets to users with grants. Unlike KV it can be reloaded.
 	ExclusiveGrants bool
 
+	// KeepRequestClients keeps a server without the majority from disconnecting clients that have no watch or session.
+	KeepRequestClients bool
+
 	JetStream JetStream
 	Cluster   Cluster
 	LeafNodes LeafNodes

@@ -178,6 +178,7 @@ func (l *loader) kv(v value) {
 		"min_replicas":         integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
 		"buckets":              l.bucketRules,
 		"exclusive_grants":     l.boolean(&c.ExclusiveGrants),
+		"keep_request_clients": l.boolean(&c.KeepRequestClients),
 		"change_log_size":      l.changeLogSize,
 		"replace_after":        l.replaceAfter,
 		"explicit_bootstrap":   l.boolean(&c.Cluster.ExplicitBootstrap),

@@ -108,7 +108,7 @@ func (c *call) success() { c.respond(&api.SuccessResponse{Header: c.header(), Su
 
 // refuse sends a refusal.
 func (c *call) refuse(err *api.Error) {
-	if c.refused, c.head = true, nil; c.via == nil {
+	if c.refused, c.head = true, c.refusalHeader(err); c.via == nil {
 		c.account.errors.Add(1)
 	}
 	h := c.header()

@@ -235,6 +235,7 @@ func newIngest(h *hosted) part {
 		Log: h.log, Account: h.account, Tenant: h.tenant, Acks: &s.acks, Ops: &s.ops, Advisories: s.advisories,
 		Server: authz.Server{Domain: s.opts.Domain, Restricted: s.opts.Restricted}, PayloadMax: s.opts.PayloadMax,
 		Understands: s.understands, CheckLevel: s.checkLevel, Disabled: h.disabled, Ephemeral: s.dismiss.Registering,
+		CutOff: s.dismiss.Refuses,
 	})
 	return h.puts
 }
@@ -243,7 +244,7 @@ func newDirect(h *hosted) part {
 	s := h.svc
 	h.gets = direct.New(h.stream, direct.Options{
 		Log: h.log, Account: h.account, Tenant: h.tenant, Ops: &s.ops, Forwarder: s.forwarder,
-		CheckLevel: s.checkLevel, Disabled: h.disabled,
+		CheckLevel: s.checkLevel, Disabled: h.disabled, CutOff: s.dismiss.Refuses,
 	})
 	return h.gets
 }

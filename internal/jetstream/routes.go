@@ -219,7 +219,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		c.refuse(api.ErrUnavailable) // This server does not belong to its cluster yet.
 		return
 	}
-	if c.authorize(m) {
+	if c.authorize(m) && !c.refusedInIsolation(m) {
 		c.again()
 	}
 }

@@ -8,7 +8,8 @@ import (
 // startCluster starts the cluster and the dismiss.Service, which disconnects clients that are cut off or have lost
 // their session. The caller must call stop before it stops the cluster.
 func (n *node) startCluster() (stop func() error, err error) {
-	o := dismiss.Options{Broker: n.broker, Cluster: n.cluster, Logger: n.log.Logger}
+	o := dismiss.Options{Broker: n.broker, Cluster: n.cluster, Peers: n.cluster, Logger: n.log.Logger}
+	o.KeepRequesters = func() bool { return n.cfg.Load().KeepRequestClients }
 	if n.routes != nil {
 		o.Isolated = func(isolated bool) {
 			n.routes.SetIsolated(isolated)

@@ -130,25 +130,15 @@ func TestCutOffServerDismissesClients(t *testing.T) {
 				c.partition.set(test.minority...)
 				time.Sleep(2500 * time.Millisecond)
 				c.expectOpen(true, dismissed)
-				for range 600 {
-					if time.Sleep(10 * time.Millisecond); !dismissed["member"].IsConnected() {
-						break
-					}
-				}
-				// A JavaScript client comes straight back at first.
-				again, err := c.wires.Dial(t.Context(), "10.0.0.1:4222")
-				c.check(err)
-				go io.WriteString(again, "CONNECT {\"lang\":\"nats.js\"}\r\nPUB $KV.B.m.js 0\r\n\r\n")
-				c.check(again.SetReadDeadline(time.Now().Add(2 * time.Second)))
-				_, err = io.Copy(io.Discard, again)
-				c.check(cmp.Or(err, again.Close()))
-				time.Sleep(2 * time.Second)
+				time.Sleep(3 * time.Second)
 				c.expectOpen(false, dismissed)
 
-				// A client that connects now stays, although its write is lost. It is dismissed once it can write again.
+				// Clients that return are dismissed again. A named one continues its session without a write.
 				late, _ := c.connect(1)
 				c.check(late.Publish("$KV.B.m.late", nil))
-				spared["late"] = late
+				returned := map[string]*nats.Conn{"late": late, "heir": c.member(1, "heir")}
+				time.Sleep(3 * time.Second)
+				c.expectOpen(false, returned)
 				time.Sleep(30 * time.Second)
 				c.expectOpen(true, spared)
 				if urls := plain.Servers(); len(urls) != test.servers {
@@ -156,9 +146,7 @@ func TestCutOffServerDismissesClients(t *testing.T) {
 				}
 				c.partition.set()
 				time.Sleep(15 * time.Second)
-				delete(spared, "late")
 				c.expectOpen(true, spared)
-				c.expectOpen(false, map[string]*nats.Conn{"late": late})
 			})
 		})
 	}
@@ -171,11 +159,11 @@ func TestRetryingWriterIsNotDismissed(t *testing.T) {
 		c := newLeaseCluster(t)
 		c.stop(2)
 		c.stop(3)
-		time.Sleep(10 * time.Second)
+		time.Sleep(80 * time.Second) // New connections now stay for 20 s.
 		idle, _ := c.connect(1)
 		retrying, js := c.connect(1)
 		c.check(cmp.Or(idle.Publish("$KV.B.m.idle", nil), retrying.Publish("$KV.B.m.taken", nil)))
-		time.Sleep(30 * time.Second)
+		time.Sleep(5 * time.Second)
 		c.boot(2)
 		c.boot(3)
 		for range 100 { // It loses an election, so the bucket never announces a session for it.

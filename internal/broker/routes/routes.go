@@ -323,6 +323,8 @@ func (r *Routes) learn(from uint64, payload []byte) error {
 			f.subs[i] = r.broker.Account(i.account).SubscribeRemoteLeaf(i.subject, i.queue, f, i.cluster)
 		case op == opOn && f.subs[i] == nil:
 			f.subs[i] = r.broker.Account(i.account).SubscribeRemote(i.subject, i.queue, f)
+		case op == opOn: // A client has subscribed to its inbox again.
+			r.broker.Account(i.account).DoubtDeliveries(i.subject)
 		case op == opOff && f.subs[i] != nil:
 			f.subs[i].Close()
 			delete(f.subs, i)
@@ -355,7 +357,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	} else if origin != "" && f.r.supportsLeaves(f.server) {
 		kind = peer.KindLeafMessage
 	}
-	f.r.send(f.server, kind, func(b []byte) []byte {
+	err := f.r.cluster.SendPeer(f.server, peer.LaneRequests, kind, func(b []byte) []byte {
 		if kind != peer.KindMessage {
 			b = appendStrings(b, origin)
 		}
@@ -369,6 +371,10 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 		b = fields.AppendBytes(b, m.Header)
 		return append(b, m.Data...)
 	})
+	if err != nil {
+		subj, _ := broker.SplitAddress(to)
+		a.DoubtDeliveries(subj)
+	}
 }
 
 // leafCapability is announced in the handshake by servers that support leaf connections. Servers without it are not

@@ -31,7 +31,8 @@ type Consumer struct {
 	replicated bool   // its progress is recorded in the stream's log; see journal
 	term       uint64 // the Raft term in which a replicated consumer started; it ends with that term
 
-	failed atomic.Bool // it has panicked; see contain
+	failed  atomic.Bool // it has panicked; see contain
+	doubted atomic.Bool // see doubtDeliveries
 
 	// See detach.go.
 	busy     sync.Mutex  // held while the state machine reads the stream
@@ -192,6 +193,10 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if briefOnly && !c.machine.Brief(t.Reader) {
 		return d, false
 	}
+	if c.doubted.Load() {
+		c.doubted.Store(false)
+		c.machine.Doubt()
+	}
 	if c.acknowledged {
 		c.limitTracked()
 	}
@@ -255,7 +260,7 @@ func (c *Consumer) subscribe() {
 		subs = append(subs, a.SubscribeWide(nextPrefix+own, "", c.onNext))
 	}
 	if cfg.DeliverSubject != "" {
-		unwatch = a.WatchInterest(cfg.DeliverSubject, cfg.DeliverGroup, func(bool) { c.wake() })
+		unwatch = a.WatchDeliveries(cfg.DeliverSubject, cfg.DeliverGroup, func(bool) { c.wake() }, c.doubtDeliveries)
 	}
 	if cfg.AckPolicy != api.AckNone {
 		subs = append(subs, a.SubscribeWide("$JS.ACK."+own+".>", "", c.onAck))

@@ -81,6 +81,9 @@ func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Rea
 	if !s.begin(c, cfg, func(r storage.Reader) *consumer.Consumer {
 		what := spec(r)
 		what.Stream, what.Name, what.Created = s.group.Name(), cfg.Name, now
+		if c.pushWatcher && FailsOver(cfg) && consumer.IsWatcher(cfg) {
+			what.Watched = watched{s.group}
+		}
 		c.removals = consumer.NewRemovalFeed(source.Removals(), &what)
 		m := consumer.New(r, what, nil, now)
 		m.Bind(&consumer.Turn{Interest: s.interest, Now: now})

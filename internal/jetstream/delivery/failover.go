@@ -24,15 +24,15 @@ import (
 // clients are subscribed again: by the client's new server if that has a replica, otherwise by the stream's leader.
 // The leader may have started after the announcement, so the other servers pass lost watchers on to it.
 //
-// The announced position may be stale. If nothing was delivered since, the new consumer continues exactly where the
-// client is. Otherwise its first delivery has a consumer sequence that the client does not expect, so the client
-// discards it and resumes after the last revision that it has seen. Only ordered consumers (NATS ADR-17) behave this
-// way, and only they fail over. Pull watchers need more; see failover_pull.go.
+// The client may be ahead of the announced position or behind it. The first delivery then has a consumer sequence that
+// the client does not expect, so the client discards it and resumes after the last revision that it has seen; see also
+// consumer.Receipt. Only ordered consumers (NATS ADR-17) behave this way, and only they fail over. Pull watchers need
+// more; see failover_pull.go.
 type failover struct {
 	saving sync.Mutex // serializes the periodic and the final save, which write the same file; taken before mu
 
 	svc       *Service
-	cluster   *cluster.Cluster
+	cluster   Cluster
 	reachable func(server uint64) bool
 
 	mu        sync.Mutex
@@ -54,6 +54,21 @@ type failover struct {
 	wakeSave chan struct{} // for saveLoop
 	done     chan struct{}
 	group    sync.WaitGroup
+}
+
+// Cluster is what watcher failover needs from cluster.Cluster: the streams, frames to and from the other servers, and a
+// file in the data directory.
+type Cluster interface {
+	Stream(account, name string) *cluster.Stream
+
+	ServerID() uint64
+	Reachable(server uint64) bool
+	WatchPeers(func(server uint64, name string, up bool))
+	Handle(kind peer.Kind, receive func(from uint64, payload []byte) error)
+	SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
+
+	Keep(name string, content []byte) error
+	Kept(name string) ([]byte, error)
 }
 
 // endedWatcher is a local watcher that no longer exists.
@@ -91,6 +106,7 @@ type watcherState struct {
 	Config    api.ConsumerConfig `json:"Config"`
 	Start     consumer.Start     `json:"Start"`
 	Delivered consumer.Mark      `json:"Delivered"`
+	Receipt   consumer.Receipt   `json:"Receipt,omitzero"`
 	Pull      *pullClient        `json:"Pull,omitempty"`     // requires meta.FormatChangeLog
 	Readable  []string           `json:"Readable,omitempty"` // Config.Readable, which Config's JSON omits
 	Created   int64              `json:"Created,omitempty"`  // the stream's creation time in Unix nanoseconds; 0 from an earlier release
@@ -111,6 +127,7 @@ func stateOf(c *Consumer) (one []watcherState) {
 		w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client, Created: c.source.Created().UnixNano()}
 		w.Config.Name, w.Readable = c.name, w.Config.Readable
 		w.Start, w.Delivered = c.machine.Progress()
+		w.Receipt = c.machine.Receipt()
 		one = []watcherState{w}
 	})
 	return one
@@ -139,7 +156,7 @@ const (
 	remoteMax = 1 << 19 // remote watchers that are remembered
 )
 
-func newFailover(s *Service, c *cluster.Cluster) *failover {
+func newFailover(s *Service, c Cluster) *failover {
 	return &failover{
 		svc: s, cluster: c, reachable: c.Reachable,
 		announced: make(map[*Consumer]struct{}), remote: make(map[watcherKey]*remoteWatcher),

@@ -107,6 +107,7 @@ func (g *group) Gone() bool                { return false }
 func (g *group) Servers() []uint64         { return []uint64{1} }
 func (g *group) Leader() uint64            { return 1 }
 func (g *group) IsLeader() bool            { return true }
+func (g *group) ReachesLeader() bool       { return true }
 func (g *group) Term() uint64              { return 1 }
 func (g *group) ReadIndex(done func(error)) {
 	done(nil) // A proposal is answered only after it is applied.

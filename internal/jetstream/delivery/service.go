@@ -63,6 +63,7 @@ type Group interface {
 	Servers() []uint64
 	Leader() uint64
 	IsLeader() bool
+	ReachesLeader() bool
 	Term() uint64
 
 	Propose(command []byte, w cluster.Waiter)
@@ -108,13 +109,13 @@ func New(o Options) *Service {
 
 // Attach enables the exchange of watcher state with peers, for failover. It must be called before the cluster is
 // started.
-func (s *Service) Attach(c *cluster.Cluster) {
+func (s *Service) Attach(c Cluster) {
 	s.failover = newFailover(s, c)
 	s.failover.attach()
 }
 
 // Start begins watcher failover, including for the watchers that this server had when it stopped.
-func (s *Service) Start(c *cluster.Cluster) {
+func (s *Service) Start(c Cluster) {
 	if s.failover == nil {
 		s.failover = newFailover(s, c)
 	}

@@ -21,7 +21,7 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		if replaced && s.issuesRevisions() {
 			return s.planOver(r, log, w)
 		}
-		spec := consumer.Spec{Config: w.Config, Start: w.Start, Delivered: w.Delivered}
+		spec := consumer.Spec{Config: w.Config, Start: w.Start, Delivered: w.Delivered, Receipt: w.Receipt}
 		if planted.WatchSkips.On() {
 			spec.Delivered.Stream = r.State().LastSeq
 		}
@@ -54,4 +54,18 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		s.svc.failover.announceNow(c)
 	}
 	c.wake()
+}
+
+// watched implements consumer.Watched.
+type watched struct{ Group }
+
+func (w watched) Current() bool      { return w.Config().StaleReads() || w.ReachesLeader() }
+func (w watched) StrictResume() bool { return w.Config().StrictResume() }
+
+// doubtDeliveries is called when the client may have missed messages. The consumer reacts after a delay, so that a
+// message which is dropped repeatedly causes no busy loop.
+func (c *Consumer) doubtDeliveries() {
+	if c.pushWatcher && !c.doubted.Swap(true) {
+		c.set.sched.wakeAt(c, c.set.sched.clock.in(interestDelay))
+	}
 }

@@ -51,6 +51,8 @@ type Options struct {
 	CheckLevel func(*broker.Msg) *api.Error
 	// Disabled reports whether the account has no JetStream.
 	Disabled func() bool
+	// CutOff reports whether a request must be refused because this server is cut off from the leader. It may be nil.
+	CutOff func(*broker.Msg, *cluster.Stream) bool
 }
 
 // Handler answers the direct gets of one stream. Updated and Stop must not be called concurrently.

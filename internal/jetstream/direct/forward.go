@@ -166,6 +166,8 @@ func (d *Handler) orForward(fn func(*broker.Msg, func())) func(*broker.Msg) {
 	return func(m *broker.Msg) {
 		cs, f := d.stream, d.opts.Forwarder
 		switch {
+		case f != nil && d.opts.CutOff != nil && !d.mayBeStale(m) && d.opts.CutOff(m, cs):
+			d.refuse(m, nil)
 		case cs.Readable(), f == nil && cs.Machine() != nil:
 			if f == nil || !cs.Lags() || d.mayBeStale(m) || !f.forward(cs, m, attempt{begun: time.Now()}) {
 				fn(m, nil)

@@ -1,11 +1,11 @@
-// Package dismiss closes the connections of clients whose watches have gone stale or whose ephemeral keys are gone,
+// Package dismiss closes the connections of clients that this server cannot serve or whose ephemeral keys are gone,
 // because the NATS protocol has no other way to notify them. Every NATS client then reconnects, so unmodified clients
 // recover.
 //
 // A connection is closed when:
 //
-//   - this server is cut off from the majority, and a bucket that the client watches or has a session in has had no
-//     reachable leader for a few seconds;
+//   - this server is cut off from the majority, and cannot serve one of the client's watches, sessions or requests
+//     (see outage.go and requests.go);
 //   - the client's session has ended;
 //   - the client wrote an ephemeral key while the bucket had no leader, and has no session once the leader is back.
 //
@@ -15,27 +15,22 @@
 package dismiss
 
 import (
+	"encoding/json"
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 const (
 	checkEvery = 500 * time.Millisecond
-
-	// grace is how long a bucket may be without a leader before its clients are dismissed. It outlasts an election.
-	grace = 3 * time.Second
-
-	// retryWindow extends the dismissals for client libraries that first reconnect to the same server; see cutOff.
-	retryWindow = 2 * time.Second
 
 	// forgetAfter is how long a session is remembered after its last announcement, and a watch after its last
 	// subscriber.
@@ -45,13 +40,37 @@ const (
 	pingIntervalMin = time.Second
 )
 
+// Cluster reports which servers and streams this server can reach. See cluster.Cluster.
+type Cluster interface {
+	Isolated() bool
+	MessagesOnly() bool
+	Stream(account, name string) *cluster.Stream
+	Streams() []*cluster.Stream
+}
+
+// Peers exchanges frames with the other servers. See peers.Peers.
+type Peers interface {
+	Clustered() bool
+	ServerID() uint64
+	PeerIDs() []uint64
+	WatchPeers(func(server uint64, name string, up bool))
+	Tell(capability string, value any)
+	Told(server uint64, capability string) json.RawMessage
+	Handle(kind peer.Kind, receive func(from uint64, payload []byte) error)
+	SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
+}
+
 // Options are what a Service needs from its server.
 type Options struct {
 	Broker  *broker.Broker
-	Cluster *cluster.Cluster
+	Cluster Cluster
+	Peers   Peers
 	Logger  *slog.Logger
 
-	// Watchers returns the addresses that this server delivers a stream's watches to. It is nil without JetStream.
+	// KeepRequesters reports whether clients without a watch or a session stay connected during an outage.
+	KeepRequesters func() bool
+
+	// Watchers returns the client addresses of the stream's watchers that this server knows. It is nil without JetStream.
 	Watchers func(*cluster.Stream) []string
 
 	// Isolated is called when this server loses or regains the majority. It may be nil.
@@ -62,15 +81,19 @@ type Options struct {
 type Service struct {
 	opts Options
 
+	outage atomic.Pointer[outage] // nil unless this server is isolated
+	epoch  time.Time
+	clock  atomic.Int64 // the time of the last check, since epoch; cheaper to read than the system's
+
 	mu      sync.Mutex
 	clients map[*broker.Client]*reliance
-	ended   []endedSession // oldest first
-	unsent  int            // the number of entries at the end of ended that have not been announced
+	due     map[*broker.Client]bool // the clients that the outage affected at the last check
+	ended   []endedSession          // oldest first
+	unsent  int                     // the number of entries at the end of ended that have not been announced
 
 	// The goroutine of run owns the fields below.
-	isolated bool
-	joined   bool                 // this server has reached the majority since it started
-	outages  map[bucket]time.Time // when each bucket lost its leader; nil unless this server is isolated
+	joined   bool // this server has reached the majority since it started
+	stranded stranded
 
 	done    chan struct{}
 	running sync.WaitGroup
@@ -80,11 +103,12 @@ type bucket struct{ account, stream string }
 
 func bucketOf(cs *cluster.Stream) bucket { return bucket{cs.Account(), cs.Name()} }
 
-// reliance holds the sessions and watches of one client.
+// reliance holds the sessions, watches and unserved requests of one client.
 type reliance struct {
 	sessions    map[bucket]session
 	registering map[bucket]time.Time // buckets that it wrote to without a leader, and when they last had none
 	watches     map[watch]time.Time  // when the watch was requested, or last had a subscriber
+	unserved    map[bucket]unserved
 }
 
 type session struct {
@@ -92,7 +116,7 @@ type session struct {
 	announced time.Time
 }
 
-// watch is a client's watcher that runs on another server. address is empty for a pull consumer.
+// watch is a client's watcher, identified by where it receives messages.
 type watch struct {
 	bucket
 	address string
@@ -100,8 +124,9 @@ type watch struct {
 
 // New returns a Service. It must be called before the cluster is started.
 func New(o Options) *Service {
-	s := &Service{opts: o, clients: make(map[*broker.Client]*reliance), done: make(chan struct{})}
-	if o.Cluster.Clustered() {
+	s := &Service{opts: o, epoch: time.Now().Add(-heldMax), clients: make(map[*broker.Client]*reliance), done: make(chan struct{})}
+	s.stranded = stranded{map[watch]time.Time{}, map[uint64]bucket{}}
+	if o.Peers.Clustered() {
 		s.attach()
 	}
 	return s
@@ -118,7 +143,9 @@ func (s *Service) Close() {
 
 // Watching records that a client has asked for a watch which this server will not deliver itself. s and c may be nil.
 func (s *Service) Watching(c *broker.Client, cs *cluster.Stream, address string) {
-	s.record(c, func(r *reliance) { r.watches[watch{bucketOf(cs), address}] = time.Now() })
+	if address != "" {
+		s.record(c, func(r *reliance) { r.watches[watch{bucketOf(cs), address}] = time.Now() })
+	}
 }
 
 // Registering is called for each write of an ephemeral key. It records writes to a bucket without a leader, because a
@@ -143,7 +170,7 @@ func (s *Service) record(c *broker.Client, change func(*reliance)) {
 	defer s.mu.Unlock()
 	r := s.clients[c]
 	if r == nil {
-		r = &reliance{map[bucket]session{}, map[bucket]time.Time{}, map[watch]time.Time{}}
+		r = &reliance{map[bucket]session{}, map[bucket]time.Time{}, map[watch]time.Time{}, map[bucket]unserved{}}
 		s.clients[c] = r
 	}
 	change(r)
@@ -163,145 +190,61 @@ func (s *Service) run() {
 }
 
 func (s *Service) check(now time.Time) {
+	s.clock.Store(int64(now.Sub(s.epoch)))
 	s.announceEnded(now)
-	s.trackOutages(now)
-	dismissed := make(map[*broker.Client]broker.Dismissal)
+	o := s.trackOutage(now)
+	due, unregistered := s.review(o, now)
+	for _, conn := range unregistered {
+		conn.Dismiss(broker.DismissSessionEnded)
+	}
+	if o == nil {
+		clear(s.stranded.watches)
+		clear(s.stranded.sessions)
+	} else {
+		for _, c := range s.strandedClients(o, now) {
+			due[c] = true
+		}
+	}
 	s.mu.Lock()
+	s.due = due
+	s.mu.Unlock()
+	closed := 0
+	for c := range due { // order: each is independent
+		answered := time.Duration(s.clock.Load()-c.LastRequest()) >= heldMax
+		if conn := c.Dismissible(); conn != nil && answered && !now.Before(o.closeAt(c.Opened())) {
+			conn.Dismiss(broker.DismissIsolated)
+			closed++
+		}
+	}
+	if closed > 0 {
+		s.opts.Logger.Warn("Disconnected clients, because this server reaches no majority", "clients", closed)
+	}
+}
+
+// review updates the recorded clients. It returns those that the outage affects, and those that must write their
+// ephemeral keys again. o may be nil.
+func (s *Service) review(o *outage, now time.Time) (due map[*broker.Client]bool, unregistered []broker.Dismissible) {
+	due = make(map[*broker.Client]bool)
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for c, r := range s.clients { // order: each is independent
 		conn := c.Dismissible()
 		if conn == nil {
 			delete(s.clients, c)
 			continue
 		}
-		if s.stranded(c, r, now) {
-			dismissed[c] = broker.DismissIsolated
-		} else if s.unregistered(r, now) {
-			dismissed[c] = broker.DismissSessionEnded
+		if o != nil && s.cutOff(o, c, r, now) {
+			due[c] = true
 		}
-		s.forgetStale(c, r, now)
-		if conn.LimitPingInterval(r.pingInterval()); len(r.sessions)+len(r.registering)+len(r.watches) == 0 {
+		if s.unregistered(r, now) {
+			unregistered = append(unregistered, conn)
+		}
+		s.forgetStale(o, c, r, now)
+		if conn.LimitPingInterval(r.pingInterval()); len(r.sessions)+len(r.registering)+len(r.watches)+len(r.unserved) == 0 {
 			delete(s.clients, c)
 		}
 	}
-	s.mu.Unlock()
-	for _, c := range s.strandedWatchers(now) {
-		dismissed[c] = broker.DismissIsolated
-	}
-	isolated := 0
-	for c, why := range dismissed { // order: each is independent
-		if conn := c.Dismissible(); conn != nil {
-			if conn.Dismiss(why); why == broker.DismissIsolated {
-				isolated++
-			}
-		}
-	}
-	if isolated > 0 {
-		s.opts.Logger.Warn("Disconnected watchers and session owners, because this server reaches no majority", "clients", isolated)
-	}
-}
-
-// trackOutages updates isolated and outages.
-func (s *Service) trackOutages(now time.Time) {
-	isolated := s.opts.Cluster.Isolated()
-	s.joined = s.joined || !isolated
-	if s.opts.Cluster.MessagesOnly() && !s.joined {
-		return // The cluster may have no server with JetStream, and then there is no majority to lose.
-	}
-	if isolated != s.isolated {
-		if s.isolated = isolated; s.opts.Isolated != nil {
-			s.opts.Isolated(isolated)
-		}
-	}
-	before := s.outages
-	if s.outages = nil; !s.isolated {
-		return
-	}
-	s.outages = make(map[bucket]time.Time)
-	note := func(b bucket) {
-		if s.outages[b] = before[b]; s.outages[b].IsZero() {
-			s.outages[b] = now
-		}
-	}
-	if s.opts.Cluster.MessagesOnly() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		for _, r := range s.clients { // order: a set
-			for b := range r.sessions { // order: a set
-				note(b)
-			}
-		}
-		return
-	}
-	for _, cs := range s.opts.Cluster.Streams() {
-		if _, ok := kv.BucketName(cs.Name()); ok && !cs.ReachesLeader() {
-			note(bucketOf(cs))
-		}
-	}
-}
-
-// cutOff reports whether a client must be disconnected because of a bucket's outage. A client that connected during the
-// outage is not, because it may be unable to reach any other server.
-func (s *Service) cutOff(c *broker.Client, b bucket, now time.Time) bool {
-	since, ok := s.outages[b]
-	if !ok || now.Sub(since) < grace {
-		return false
-	}
-	if retriesSameServer(c.Traits().Lang) {
-		since = since.Add(grace + retryWindow)
-	}
-	return c.Opened().Before(since)
-}
-
-// retriesSameServer reports whether a client library first reconnects to the server that it has just lost, although it
-// knows others. The JavaScript clients (nats.js, nats.ws and nats.deno) do.
-func retriesSameServer(lang string) bool { return strings.HasPrefix(lang, "nats.") }
-
-// wantsCurrent reports whether the bucket exists and does not allow stale reads.
-func (s *Service) wantsCurrent(b bucket) bool {
-	cs := s.opts.Cluster.Stream(b.account, b.stream)
-	return cs != nil && !cs.Config().StaleReads()
-}
-
-// stranded reports whether an outage affects one of a client's sessions, or one of its watches on other servers.
-func (s *Service) stranded(c *broker.Client, r *reliance, now time.Time) bool {
-	for b := range r.sessions { // order: any will do
-		if s.cutOff(c, b, now) {
-			return true
-		}
-	}
-	for b := range r.registering { // order: any will do
-		if s.cutOff(c, b, now) {
-			return true
-		}
-	}
-	for w, at := range r.watches { // order: any will do
-		if s.cutOff(c, w.bucket, now) && s.wantsCurrent(w.bucket) && (at.After(s.outages[w.bucket]) || s.listens(c, w)) {
-			return true
-		}
-	}
-	return false
-}
-
-func (s *Service) listens(c *broker.Client, w watch) bool {
-	return w.address != "" && slices.Contains(s.opts.Broker.Account(w.account).ClientsAt(w.address), c)
-}
-
-// strandedWatchers returns the clients whose watchers run on this server and are affected by an outage.
-func (s *Service) strandedWatchers(now time.Time) (clients []*broker.Client) {
-	for b, since := range s.outages { // order: a set
-		cs := s.opts.Cluster.Stream(b.account, b.stream)
-		if cs == nil || now.Sub(since) < grace || cs.Config().StaleReads() {
-			continue
-		}
-		for _, address := range s.opts.Watchers(cs) {
-			for _, c := range s.opts.Broker.Account(b.account).ClientsAt(address) {
-				if s.cutOff(c, b, now) {
-					clients = append(clients, c)
-				}
-			}
-		}
-	}
-	return clients
+	return due, unregistered
 }
 
 // unregistered reports whether a client's write of an ephemeral key was lost in an outage: the bucket has had a leader
@@ -319,16 +262,16 @@ func (s *Service) unregistered(r *reliance, now time.Time) (missing bool) {
 	return missing
 }
 
-// forgetStale drops the sessions and watches that a client no longer has.
-func (s *Service) forgetStale(c *broker.Client, r *reliance, now time.Time) {
+// forgetStale drops the sessions and watches that a client no longer has, and the requests of past outages.
+func (s *Service) forgetStale(o *outage, c *broker.Client, r *reliance, now time.Time) {
 	maps.DeleteFunc(r.sessions, func(b bucket, one session) bool {
-		_, outage := s.outages[b]
-		return !outage && now.Sub(one.announced) > forgetAfter
+		return o.since(b).IsZero() && now.Sub(one.announced) > forgetAfter
 	})
+	maps.DeleteFunc(r.unserved, func(b bucket, _ unserved) bool { return o.since(b).IsZero() })
 	for w, at := range r.watches { // order: each is independent
 		switch {
 		case now.Sub(at) <= forgetAfter:
-		case s.listens(c, w):
+		case slices.Contains(s.opts.Broker.Account(w.account).ClientsAt(w.address), c):
 			r.watches[w] = now
 		default:
 			delete(r.watches, w)

@@ -42,7 +42,7 @@ type endedSession struct {
 }
 
 func (s *Service) attach() {
-	c := s.opts.Cluster
+	c := s.opts.Peers
 	c.Tell(capability, true)
 	c.Handle(peer.KindSessions, s.receive)
 	c.WatchPeers(func(server uint64, _ string, up bool) {
@@ -57,7 +57,7 @@ func (s *Service) attach() {
 
 // announces reports whether a server sends KindSessions frames. It returns true for the unknown server 0.
 func (s *Service) announces(server uint64) bool {
-	return server == 0 || server == s.opts.Cluster.ServerID() || s.opts.Cluster.Told(server, capability) != nil
+	return server == 0 || server == s.opts.Peers.ServerID() || s.opts.Peers.Told(server, capability) != nil
 }
 
 // Held announces the owners of a bucket's sessions to all servers.
@@ -65,7 +65,7 @@ func (s *Service) Held(cs *cluster.Stream, owners []broker.Owner) {
 	b, ttl := bucketOf(cs), cs.Config().SessionTTL()
 	s.held(b, ttl, owners)
 	head := fields.AppendBytes(fields.AppendBytes([]byte{opHeld}, b.account), b.stream)
-	s.send(s.opts.Cluster.PeerIDs(), binary.AppendUvarint(head, uint64(ttl)), owners)
+	s.send(s.opts.Peers.PeerIDs(), binary.AppendUvarint(head, uint64(ttl)), owners)
 }
 
 func (s *Service) held(b bucket, ttl time.Duration, owners []broker.Owner) {
@@ -99,7 +99,7 @@ func (s *Service) announceEnded(now time.Time) {
 	s.mu.Unlock()
 	if len(owners) > 0 {
 		s.dismissOwners(owners)
-		s.send(s.opts.Cluster.PeerIDs(), []byte{opEnded}, owners)
+		s.send(s.opts.Peers.PeerIDs(), []byte{opEnded}, owners)
 	}
 }
 
@@ -127,7 +127,7 @@ func (s *Service) send(servers []uint64, head []byte, owners []broker.Owner) {
 			}
 			// Losing a frame is harmless. opHeld is sent periodically, and opEnded again after a reconnect and by the
 			// other replicas.
-			_ = s.opts.Cluster.SendPeer(server, peer.LaneRequests, peer.KindSessions, func(b []byte) []byte {
+			_ = s.opts.Peers.SendPeer(server, peer.LaneRequests, peer.KindSessions, func(b []byte) []byte {
 				b = append(b, head...)
 				for _, owner := range some {
 					b = owner.Append(b)

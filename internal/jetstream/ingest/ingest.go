@@ -47,6 +47,8 @@ type Options struct {
 	CheckLevel func(*broker.Msg) *api.Error
 	// Disabled reports whether the account has no JetStream.
 	Disabled func() bool
+	// CutOff reports whether a request must be refused because this server is cut off from the leader. It may be nil.
+	CutOff func(*broker.Msg, *cluster.Stream) bool
 }
 
 // Handler receives the messages that are published to one stream. It runs on the publishers' goroutines, so its fields
@@ -154,6 +156,9 @@ func (g *Handler) publish(m *broker.Msg) {
 		}
 	}
 	m, h, refused := g.admit(m, cfg)
+	if refused == nil && !cfg.NoAck && g.opts.CutOff != nil && g.opts.CutOff(m, g.stream) {
+		refused = g.stream.Refusal(cluster.ErrUnavailable)
+	}
 	if isFast(m.Reply) {
 		g.fast.take(m, refused)
 		return

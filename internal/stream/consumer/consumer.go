@@ -26,6 +26,9 @@ type Spec struct {
 	MayExhaust func() bool
 	// FeedStart makes the consumer a watcher that also receives superseded revisions, if its Log is set.
 	FeedStart FeedStart
+	// Watched is set for an ordered push watcher, and Receipt if it continues at Delivered; see receipt.go.
+	Watched Watched
+	Receipt Receipt
 }
 
 // Consumer is the machine of one consumer, on the server that delivers for it. It has no lock: its
@@ -42,12 +45,13 @@ type Consumer struct {
 	created   int64
 	start     Start
 
-	source source
-	acks   *Acks
-	pulls  pulls
-	flow   flow
-	pins   pins
-	groups []string // cfg.PriorityGroups in sorted order; nil until hasGroup needs them
+	source  source
+	acks    *Acks
+	pulls   pulls
+	flow    flow
+	receipt receipt
+	pins    pins
+	groups  []string // cfg.PriorityGroups in sorted order; nil until hasGroup needs them
 
 	ackPrefix string // of the reply subjects of messages
 	bound     bool   // the deliver subject has interest
@@ -103,6 +107,8 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		c.source.hold(spec.First, now)
 	}
 	c.flow, c.pausing = newFlow(), c.paused(now)
+	c.receipt = receipt{Receipt: spec.Receipt, watched: spec.Watched}
+	c.Doubt() // The previous server may have failed before its last deliveries arrived.
 	c.pulls.max = c.cfg.MaxWaiting
 	if c.cfg.ReplayPolicy == api.ReplayOriginal {
 		c.replay = r.State().LastSeq
@@ -474,6 +480,7 @@ func (c *Consumer) ResetPoint(r storage.Reader, seq uint64) (uint64, *api.Error)
 // Reset starts over at a stream sequence.
 func (c *Consumer) Reset(r storage.Reader, seq uint64) {
 	c.acks.Reset(seq)
+	c.receipt = receipt{watched: c.receipt.watched}
 	c.source.reset(r, seq, c.start.Snap)
 	c.flow.renew()
 }

@@ -85,6 +85,7 @@ func (c *Consumer) FlowReply(subject string, processed uint64, now int64) (wake 
 	if c.cfg.AckPolicy == api.AckFlowControl && processed > 0 {
 		c.acks.Ack(min(processed, c.acks.Delivered().Stream), now)
 	}
+	c.receipt.Confirmed = c.receipt.asked
 	c.flow.answered(now)
 	return held || c.flow.stalled()
 }
@@ -105,6 +106,7 @@ func (c *Consumer) bind(t *Turn) {
 	}
 	// The subscriber is gone. Restart flow control, because the next subscriber has not been sent anything yet.
 	c.unbound = t.Now
+	c.Doubt()
 	c.flow.renew()
 }
 
@@ -119,8 +121,10 @@ func (c *Consumer) servePush(t *Turn) {
 			if c.cfg.AckPolicy == api.AckFlowControl && c.Throttled() && c.flow.outstanding > 0 {
 				c.askFlow(t) // The limit may have dropped since the last delivery, and only a reply acknowledges.
 			}
+			c.settleReceipt(t)
 			return
 		}
+		c.receipt.Last, c.receipt.doubt = d.msg.Seq, false
 		size := c.send(d, c.deliverTo, c.cfg.DeliverGroup, "", t)
 		c.putOffHeartbeat(t.Now)
 		if c.cfg.FlowControl {
@@ -138,6 +142,7 @@ func (c *Consumer) askFlow(t *Turn) {
 	if f.reply != "" {
 		return
 	}
+	c.receipt.asked = c.acks.Delivered().Consumer
 	f.token++
 	f.reply = "$JS.FC." + c.stream + "." + c.name + "." + strconv.FormatUint(f.token, 36)
 	f.asked, f.askedAt = f.outstanding, t.Now
@@ -150,6 +155,10 @@ func (c *Consumer) askFlow(t *Turn) {
 // beat sends a push consumer's idle heartbeat if the consumer has sent nothing for the heartbeat interval.
 func (c *Consumer) beat(t *Turn) {
 	if !c.bound || c.heartbeat == 0 || c.heartbeat > t.Now {
+		return
+	}
+	if !c.receipt.mayBeat() {
+		c.heartbeat = t.Now + heartbeatRetry
 		return
 	}
 	t.heartbeat(c.deliverTo, c.cfg.DeliverGroup, c, c.flow.reply)

@@ -1,0 +1,5 @@
+package api
+
+// HeaderIsolated accompanies ErrUnavailable in an API reply if the client's server reaches no majority of its cluster.
+// Another server may then be able to serve the request.
+const HeaderIsolated = "Cleat-Isolated"
