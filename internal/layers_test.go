@@ -50,7 +50,7 @@ const policy = `
 	stream, cluster/meta < cluster/consistency < cluster;
 	storage/search < stream/changelog;
 	api, stream/changelog < stream/consumer;
-	stream/consumer, replica < stream;
+	stream/consumer, replica, kv < stream;
 	stream, kv < cluster/quota < cluster;
 	api, storage, replica < cluster/meta < cluster/bootstrap;
 	cluster/peer, cluster/meta, cluster/quota, cluster/repair < cluster/host < cluster/peers;

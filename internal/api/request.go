@@ -101,6 +101,7 @@ type StreamInfoRequest struct {
 	Offset         int    `json:"offset"`
 	DeletedDetails bool   `json:"deleted_details,omitempty"`
 	SubjectsFilter string `json:"subjects_filter,omitempty"`
+	KeyCounts      bool   `json:"key_counts,omitempty"` // cleat only; asks for StreamInfo.KeyCounts
 }
 
 // StreamInfoResponse answers STREAM.INFO.

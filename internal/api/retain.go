@@ -84,6 +84,9 @@ type ReadAtRequest struct {
 	// Changes asks for every revision that the bucket or its retention window holds, instead of one state. Time or Ago
 	// then excludes the revisions that were stored earlier.
 	Changes *RevisionRange `json:"changes,omitempty"`
+	// Last limits Changes to this many of the newest, which are listed newest first. It needs no retention window.
+	// Servers before 0.5 refuse it.
+	Last int `json:"last,omitempty"`
 }
 
 // RevisionRange is an inclusive range of revisions. A To of 0 stands for the newest.

@@ -128,6 +128,9 @@ type StreamInfo struct {
 	Alternates []StreamAlternate   `json:"alternates,omitempty"`
 	TimeStamp  time.Time           `json:"ts"`
 
+	Window    *WindowInfo `json:"retention_window,omitempty"`
+	KeyCounts *KeyCounts  `json:"key_counts,omitempty"` // only on request, and once they are known
+
 	History *History `json:"cleat_history,omitempty"` // nil from other servers; see History.OrFirst
 }
 

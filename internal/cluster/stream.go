@@ -34,6 +34,7 @@ type Stream struct {
 
 	configuring atomic.Bool // a change of configuration is on its way through the log
 	expiry      expiry
+	markers     markerWork
 	offered     atomic.Bool // a configuration was proposed here
 	clock       logClock
 	isTimed     atomic.Bool // it is among those that have a deadline

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -17,6 +18,8 @@ type upkeep struct {
 	timed timed
 	small checkpointQueue
 	slack compactionSlack
+
+	markerTurn sync.Mutex // see Stream.markerStep
 }
 
 func newUpkeep(c *Cluster) *upkeep {

@@ -36,7 +36,9 @@ func (c keysCall) readAt() {
 	case !api.EmptyRequest(c.body) && !c.decode(&req):
 	case req.Ago < 0 || req.Ago > 0 && (req.Revision != nil || req.Time != nil):
 		c.refuse(api.ErrKeysRequest.With("ago must be positive, and cannot be combined with revision or time"))
-	case c.cs.Config().Retain() == 0:
+	case req.Last < 0 || req.Last > 0 && req.Changes == nil:
+		c.refuse(api.ErrKeysRequest.With("last must be positive, and requires changes"))
+	case c.cs.Config().Retain() == 0 && req.Last == 0:
 		c.refuse(api.ErrNotRetained)
 	default:
 		c.atReplica(c.cs, func() { c.read(c.cs, func(m *stream.Stream) { c.readAtHere(m, &req) }) })
@@ -49,7 +51,11 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 	var resp *api.ReadAtResponse
 	var err error
 	refused := api.ErrNotRetained
-	if a := changelog.OpenArchive(held); a != nil {
+	a := changelog.OpenArchive(held)
+	if a == nil && req.Last > 0 {
+		a = changelog.Unretained(held)
+	}
+	if a != nil {
 		st := held.State()
 		now := max(c.cs.LogTime(), st.LastTime, a.Time)
 		var at changelog.Moment
@@ -154,11 +160,11 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 	resp := &api.ReadAtResponse{Header: c.header(), Revision: last, Entries: []api.PastEntry{}, Remaining: &left,
 		OldestRevision: a.FirstRevision(), OldestTime: time.Unix(0, a.Time).UTC()}
 	room, began := api.RangeBytesDefault, time.Now()
-	left.From = a.Changes(c.filter, left.From, left.To, func(rec *changelog.Record) bool {
-		if !c.request.Reads(rec.Subject) {
-			return rec.Seq == left.From || time.Since(began) < pastPageTime
-		}
+	add := func(rec *changelog.Record) bool {
 		e := pastEntry(strings.TrimPrefix(rec.Subject, c.prefix), rec, m.ExpiresAt(&rec.Message), now)
+		if e.Expired && !a.Recording {
+			return true
+		}
 		e.Purge = kv.OperationOf(rec.Header) == kv.Purge
 		for name, value := range header.All(rec.Header) {
 			switch string(name) {
@@ -178,7 +184,14 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 		}
 		resp.Entries = append(resp.Entries, e)
 		return true
-	})
+	}
+	switch filters := c.request.Filters(c.filter); {
+	case left.From > left.To:
+	case req.Last > 0:
+		left.To = a.LastChanges(filters, left.From, left.To, req.Last, add)
+	default:
+		left.From = a.Changes(filters, left.From, left.To, add)
+	}
 	return resp
 }
 

@@ -166,6 +166,10 @@ func (c streamCall) informed(cs *cluster.Stream, req *api.StreamInfoRequest) {
 					c.broken(cs, err)
 					return
 				}
+				if req.KeyCounts {
+					c.respondWithCounts(cs, resp, time.Now().Add(countsWait))
+					return
+				}
 				c.respond(resp)
 			})
 		})
@@ -215,7 +219,7 @@ func (c streamCall) purge() {
 			p.Most = purgeMostRocks
 		}
 	}
-	c.propose(cs, stream.EncodePurge(p), func(r *stream.Result) { c.purgeRest(cs, r, 0) })
+	c.propose(cs, c.guardPurge(cs, p, stream.EncodePurge(p)), func(r *stream.Result) { c.purgeRest(cs, r, 0) })
 }
 
 // How many messages one command of a purge removes, so that puts and gets go on meanwhile, and how long these have

@@ -58,6 +58,7 @@ func keyRoutes() []route {
 		// reads marks a route as safe to forward again after a failure. This route is safe although it deletes keys,
 		// because only a dry run is ever forwarded; a real delete is proposed through Raft.
 		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
+		{subject: api.CompactSubject + "*.>", kind: "key_compact_response", handle: keyHandler(keysCall.compact), reads: true},
 	}
 }
 

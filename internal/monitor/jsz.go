@@ -111,6 +111,9 @@ type StreamDetail struct {
 	ConsumerGroups []RaftGroup             `json:"consumer_raft_groups,omitempty"`
 	Digest         *ReplicaDigest          `json:"digest,omitempty"`
 	Leading        bool                    `json:"leading,omitempty"` // this server leads it; only with JszQuery.Lost
+
+	Window    *api.WindowInfo `json:"retention_window,omitempty"`
+	KeyCounts *api.KeyCounts  `json:"-"` // for the metrics
 }
 
 // ConsumerDetail is one consumer, its configuration only if asked for.
@@ -307,6 +310,7 @@ func streamDetail(s Stream, q JszQuery) StreamDetail {
 	d := StreamDetail{
 		Name: s.Info.Config.Name, Created: s.Info.Created, Cluster: s.Info.Cluster,
 		State: s.Info.State, Mirror: s.Info.Mirror, Sources: s.Info.Sources, Leading: q.Lost && s.Leader,
+		Window: s.Info.Window, KeyCounts: s.Info.KeyCounts,
 	}
 	if q.Config {
 		c := s.Info.Config

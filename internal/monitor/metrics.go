@@ -305,6 +305,7 @@ func (m collector) collectStream(out emit, account string, base []string, s *Str
 		out("kv_bucket_messages", "Revisions kept in the bucket", float64(s.State.Msgs), bucketLabels, values)
 		out("kv_bucket_bytes", "Bytes in the bucket", float64(s.State.Bytes), bucketLabels, values)
 		out("kv_bucket_watchers", "Watchers of the bucket that this server delivers to", watchers(s.Consumers), bucketLabels, values)
+		collectBucketAge(out, s, values)
 	}
 }
 

@@ -160,6 +160,7 @@ func (f streamStats) Streams() []monitor.Stream {
 			Cluster: f.streams.Cluster(s),
 		}
 		info.State.Consumers = f.streams.NumConsumers(s)
+		info.Window, info.KeyCounts = m.WindowInfo(s.LogTime()), s.KeyCounts()
 		f.streams.DescribeCopies(s, &info)
 		out = append(out, monitor.Stream{
 			NumFollowed: f.streams.NumFollowed(s), Followed: func() []api.ConsumerInfo { return f.streams.Followed(s) },

@@ -50,6 +50,8 @@ type Stream struct {
 	leases    LeaseTable
 	dedup     dedup
 	sizes     recordSizes
+	markers   markerIndex
+	idleLocks idleLocks
 
 	// The rest belongs to the owner alone.
 	lastID  []byte
@@ -139,6 +141,7 @@ func (s *Stream) load() (err error) {
 	if err := s.consumers.Load(s.engine); err != nil {
 		return err
 	}
+	s.markers.load(s.engine.State())
 	s.sizes.load(s.engine, &s.consumers)
 	// A record that could not be read is not one that is missing.
 	return s.engine.Err()
@@ -252,6 +255,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	for _, r := range a.removals {
 		s.removals.Append(r)
 	}
+	s.markers.commit()
 	s.observers.tell(s.engine, s.events)
 	s.observers.purges.notify(s.engine, a.purges)
 	if a.freeze {
@@ -379,6 +383,10 @@ func (a *apply) execute(command []byte, r *Result) error {
 		}
 		p.Ahead = kind == KindPurgeAhead
 		return a.purge(p, r)
+	case KindKeyPurge:
+		return a.applyKeyPurge(body, r)
+	case KindCompact:
+		return a.applyCompact(body, r)
 	case KindDeleteKeys:
 		return a.applyDeleteKeys(body, r)
 	case KindConfigure:

@@ -328,6 +328,7 @@ func (a *apply) store(p *publish, r *Result) error {
 func (p *publish) put(a *apply, msg *storage.Message) (err error) {
 	a.s.events = append(a.s.events, Event{Seq: msg.Seq, Subject: p.name})
 	a.s.observers.changes.store(p, msg)
+	a.indexStored(msg, p.prior.Last)
 	if tx, ok := a.tx.(storage.Overwriter); ok && p.prior.Msgs == 1 && p.rollup == rollupNone && a.set.Config.MaxMsgsPerSubject == 1 {
 		a.s.events = append(a.s.events, Event{Seq: p.prior.Last, Subject: p.name, Removed: true})
 		err = tx.Overwrite(*msg)

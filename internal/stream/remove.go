@@ -26,6 +26,7 @@ func (a *apply) removed(seq uint64, subj string) {
 	a.s.events = append(a.s.events, Event{Seq: seq, Subject: subj, Removed: true})
 	a.s.observers.changes.remove(a.tx, seq, subj)
 	a.keyRemoved(subj)
+	a.indexRemoved(seq, subj)
 }
 
 // removeSeqs removes messages of one subject.

@@ -61,6 +61,8 @@ func (c *Sender) bySubjects(r *Request) *api.Error {
 	// "*" would let it through.
 	case !c.listed(r.subject):
 		return api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", r.subject))
+	case r.kind.purges && !c.listed(r.purgeSubject()):
+		return api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for %q", r.purgeSubject()))
 	case r.action == grant.Write && c.CanPublish(r.filters[0]), r.action == grant.Read && c.readsByExtension(r):
 		return nil
 	}
@@ -69,6 +71,8 @@ func (c *Sender) bySubjects(r *Request) *api.Error {
 	}
 	return r.denied(r.filters[0])
 }
+
+func (r *Request) purgeSubject() string { return api.Prefix + "STREAM.PURGE." + r.stream }
 
 // readsByExtension reports whether the sender may read the request's keys with an extension request. It may if it can
 // read them with a standard request, or if one of its permissions names the extension explicitly.
@@ -108,7 +112,7 @@ func (c *Sender) byGrants(r *Request) *api.Error {
 		}
 		return nil
 	}
-	if c.denied(r.subject) {
+	if c.denied(r.subject) || r.kind.purges && c.denied(r.purgeSubject()) {
 		return api.ErrKeysDenied.With(fmt.Sprintf("the user's permissions deny %q", r.subject))
 	}
 	if c.foreign() {

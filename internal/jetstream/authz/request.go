@@ -40,6 +40,7 @@ type kind struct {
 
 	owned    bool       // the request uses consumers, so a user with grants is limited to its own
 	declares bool       // any grant permits the request if it changes nothing; see Restriction.Declare
+	purges   bool       // the request stands for stream purges, so the subject permissions for those apply too
 	reply    replyForm  // the format of an error reply
 	refusal  *api.Error // if set, replaces the error for a sender whose subject permissions lack the action
 }
@@ -76,6 +77,7 @@ var kinds = []kind{
 	{subject: "CONSUMER.LIST.*", extent: open, owned: true},
 
 	{subject: api.DeleteKeysSubject + "*.>", action: grant.Write},
+	{subject: api.CompactSubject + "*.>", action: grant.Write, purges: true},
 	{subject: "STREAM.PURGE.*", action: grant.Admin, keys: purgeKeys},
 	{subject: leaseGrant, byBucket: true, action: grant.Write, extent: some},
 	{subject: leaseRevoke, byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseRevokeDenied},

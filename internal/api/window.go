@@ -1,0 +1,16 @@
+package api
+
+import "time"
+
+// WindowInfo describes a bucket's retention window.
+type WindowInfo struct {
+	Bytes    uint64 `json:"bytes"`
+	MaxBytes int64  `json:"max_bytes"` // -1: unlimited
+
+	Length    time.Duration `json:"length"`    // as configured
+	Reach     time.Duration `json:"reach"`     // how far back the bucket can be read; a quiet one exceeds Length
+	Shortened bool          `json:"shortened"` // MaxBytes keeps Reach below Length
+
+	OldestTime     time.Time `json:"oldest_time"`
+	OldestRevision uint64    `json:"oldest_revision"`
+}

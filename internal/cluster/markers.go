@@ -1,0 +1,91 @@
+package cluster
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/loop"
+)
+
+const (
+	// A bucket is compacted compactPasses times per api.MetadataCompactAfter, and at least every compactEveryMax.
+	compactPasses   = 20
+	compactEveryMax = time.Minute
+
+	// markerPause leaves time for clients between two steps of a compaction or of indexing.
+	markerPause = time.Millisecond
+)
+
+// markerWork is the background work on a bucket's delete markers.
+type markerWork struct {
+	indexing, compacting atomic.Bool
+	passed               time.Time // the start of the last compaction; owned by the maintenance loop
+}
+
+// KeyCounts returns the number of live and deleted keys in the local replica of a bucket, or nil if that is unknown. The
+// first call after the replica was opened starts to count them in the background.
+func (s *Stream) KeyCounts() *api.KeyCounts {
+	m := s.Machine()
+	if m == nil || !kv.IsBucket(s.Name()) {
+		return nil
+	}
+	counts := m.KeyCounts()
+	if counts == nil && s.c.Ctx.Err() == nil && s.markers.indexing.CompareAndSwap(false, true) {
+		s.c.Go(func() {
+			defer s.markers.indexing.Store(false)
+			for done := false; !done && loop.Sleep(s.c.Ctx, markerPause); {
+				if s.markerStep(func(m *stream.Stream) (err error) { done, err = m.IndexMarkers(); return err }) != nil {
+					return // The replica was closed, or maintenance will report its damage.
+				}
+			}
+		})
+	}
+	return counts
+}
+
+// markerStep runs one bounded read of the local replica. A server runs one step at a time, however many buckets it has.
+func (s *Stream) markerStep(step func(*stream.Stream) error) error {
+	s.maint.Lock()
+	defer s.maint.Unlock()
+	s.c.upkeep.markerTurn.Lock()
+	defer s.c.upkeep.markerTurn.Unlock()
+	m, l := s.Machine(), s.local.Load()
+	if m == nil || l == nil || l.closed || s.c.Ctx.Err() != nil {
+		return ErrNoReplica
+	}
+	return step(m)
+}
+
+// compactMarkers starts a compaction if this server leads a bucket with api.MetadataCompactAfter, and one is due.
+func (s *Stream) compactMarkers(now time.Time) {
+	age, m := s.Config().CompactAfter(), s.Machine()
+	if age == 0 || m == nil || now.Sub(s.markers.passed) < min(age/compactPasses, compactEveryMax) || !s.leads() ||
+		!s.c.Understands(meta.FormatCompaction) || !s.markers.compacting.CompareAndSwap(false, true) {
+		return
+	}
+	s.markers.passed = now
+	s.c.Go(func() {
+		defer s.markers.compacting.Store(false)
+		defer env{s.c}.TurnEnd()
+		// After a failure, the next pass starts over.
+		pass := stream.Compaction{Mode: stream.CompactBySetting, Left: api.RevisionRange{From: 1, To: m.State().LastSeq}}
+		for !pass.Done() && s.leads() && loop.Sleep(s.c.Ctx, markerPause) {
+			var command []byte
+			if s.markerStep(func(m *stream.Stream) (err error) { command, err = pass.Next(m, s.LogTime()); return err }) != nil {
+				return
+			}
+			if command == nil {
+				continue
+			}
+			r, err := s.commit(command)
+			if err != nil || r.Err != nil {
+				return
+			}
+			pass.Applied(r)
+		}
+	})
+}
