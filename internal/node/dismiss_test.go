@@ -33,6 +33,12 @@ func (p *partition) set(minority ...int) {
 	p.minority = minority
 }
 
+// heal ends the partition, and waits until the stalled connections have noticed.
+func (p *partition) heal() {
+	p.set()
+	time.Sleep(100 * time.Millisecond)
+}
+
 func (p *partition) separates(a, b int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -130,7 +136,7 @@ func TestCutOffServerDismissesClients(t *testing.T) {
 				c.partition.set(test.minority...)
 				time.Sleep(2500 * time.Millisecond)
 				c.expectOpen(true, dismissed)
-				time.Sleep(3 * time.Second)
+				time.Sleep(6 * time.Second) // A leader in the minority takes a few seconds to step down.
 				c.expectOpen(false, dismissed)
 
 				// Clients that return are dismissed again. A named one continues its session without a write.

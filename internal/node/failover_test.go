@@ -63,7 +63,7 @@ func TestCutOffServerDismissesRequesters(t *testing.T) {
 	for _, keep := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newPartitionableCluster(t, fmt.Sprintf("kv { keep_request_clients: %t }", keep))
-			defer c.partition.set()
+			defer c.partition.heal()
 			c.partition.set(1)
 			var all sync.WaitGroup
 			for _, test := range tests {
@@ -136,7 +136,7 @@ func TestReturningWatcherIsDismissedAgain(t *testing.T) {
 	for _, bucket := range []string{"B", "ON3"} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newPartitionableCluster(t, "")
-			defer c.partition.set()
+			defer c.partition.heal()
 			nc, sub := c.rawWatch(1, bucket)
 			c.partition.set(1)
 			var stays []time.Duration

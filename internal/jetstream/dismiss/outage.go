@@ -80,6 +80,9 @@ func (s *Service) survey(before *outage, now time.Time) *outage {
 		if t := before.since(b); !t.IsZero() {
 			return t
 		}
+		if before != nil && now.Sub(before.began) < grace {
+			return before.began // The leader was in this server's minority, and has only now stepped down.
+		}
 		return now
 	}
 	o := &outage{began: since(bucket{}), leaderless: make(map[bucket]time.Time), total: s.opts.Cluster.MessagesOnly()}

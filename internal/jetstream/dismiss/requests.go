@@ -86,10 +86,14 @@ func (s *Service) Refuses(m *broker.Msg, cs *cluster.Stream) bool {
 	if cs != nil {
 		b = bucketOf(cs)
 	}
+	now := time.Now()
+	if !o.affects(bucket{}, now) {
+		m.Client.NoteRequest(s.clock.Load()) // The stream may be about to lose its leader.
+	}
 	if o.since(b).IsZero() || m.Client.Dismissible() == nil {
 		return false
 	}
-	now, k := time.Now(), kindOf(m.Client, m.Subject, m.Data)
+	k := kindOf(m.Client, m.Subject, m.Data)
 	if k == diagnostic || !s.opts.Cluster.Isolated() { // The outage may have ended since the last check.
 		return false
 	}
