@@ -53,7 +53,7 @@ func exportOnChange(ctx context.Context, f *kvclient.Follower, format keyfile.Fo
 	ctx, stop := signal.NotifyContext(ctx, child.StopSignals...)
 	defer stop()
 	first := true
-	return interrupted(ctx, f.OnSnapshot(ctx, func(keys keyfile.Keys) error {
+	return interrupted(ctx, f.OnSnapshot(ctx, func(keys keyfile.Keys, _ uint64) error {
 		data, omitted, err := marshalKeys(keys, format)
 		if err != nil {
 			return err

@@ -190,3 +190,12 @@ func Unsupported(err error) bool {
 func Unanswered(err error) bool {
 	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, jetstream.ErrNoStreamResponse)
 }
+
+// Violation returns the permission violation behind ErrDenied, which unlike that error is not a timeout. Other errors
+// are returned as they are.
+func Violation(err error) error {
+	if d, ok := errors.AsType[*denial](err); ok {
+		return d.violation
+	}
+	return err
+}

@@ -1,6 +1,7 @@
 package kvclient
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -10,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -21,8 +21,8 @@ const (
 	// debounceMax bounds the delay of an action, in debounce intervals, so that it still runs when changes never pause.
 	debounceMax = 10
 
-	retryPause = time.Second
-	rescanMax  = time.Minute
+	retryPause  = time.Second
+	repeatEvery = time.Minute
 )
 
 // Follower watches keys of a bucket and runs an action when they change. It continues across server outages until its
@@ -35,7 +35,7 @@ type Follower struct {
 	SkipDeletes    bool              // deletes and purges are not a change
 	Notify         func(text string) // reports outages to the user
 
-	always bool // the first view counts as a change even if it is empty
+	failing bool // see report
 }
 
 func (f *Follower) open(ctx context.Context) (*natskv.Bucket, error) {
@@ -53,56 +53,68 @@ func (f *Follower) OnChange(ctx context.Context, fn func(revision uint64)) error
 	if err != nil {
 		return err
 	}
-	return f.run(ctx, b, nil, func(revision uint64) error { fn(revision); return nil })
+	watch := func(ctx context.Context, changed func(uint64)) error { return f.watch(ctx, b, changed) }
+	return f.run(ctx, watch, nil, func(revision uint64) error { fn(revision); return nil })
 }
 
-// OnSnapshot calls fn with all matching keys, at the start and whenever they may have changed. It rereads the keys from
-// one consistent view for each call, because applying the watch's updates one by one would expose partial transactions.
-// An error from the first call ends OnSnapshot, and later failures are retried.
-func (f *Follower) OnSnapshot(ctx context.Context, fn func(keyfile.Keys) error) error {
+// OnSnapshot calls fn with all matching keys and the revision of their latest change: at the start, after each burst of
+// changes, and once a minute, so that fn can repair its output. The keys never show a partial transaction. An error
+// from the first call ends OnSnapshot, and later failures are retried.
+func (f *Follower) OnSnapshot(ctx context.Context, fn func(keys keyfile.Keys, revision uint64) error) error {
 	b, err := f.open(ctx)
 	if err != nil {
 		return err
 	}
-	snapshot := func(uint64) error {
-		keys := keyfile.Keys{}
-		err := b.Scan(ctx, natskv.WatchOptions{Filter: f.Filter}, func(e *natskv.Entry) {
-			if e.Exists() {
-				keys[e.Key] = e.Value
-			} else {
-				delete(keys, e.Key)
+	show := func(s *natskv.Snapshot) error {
+		if s == nil {
+			return nil
+		}
+		keys := make(keyfile.Keys, len(s.Keys))
+		for key, e := range s.Keys { // order: into a map
+			keys[key] = e.Value
+		}
+		return fn(keys, s.Revision)
+	}
+	var latest atomic.Pointer[natskv.Snapshot] // nil until the first call has returned, so that calls never overlap
+	watch := func(ctx context.Context, changed func(uint64)) error {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		b.FollowView(ctx, f.Filter, func(s *natskv.Snapshot, err error) {
+			first := latest.Load() == nil
+			if first && err == nil {
+				err = show(s)
+			}
+			if first && err != nil && (s != nil || natskv.Refused(err)) {
+				cancel(Explain(err, f.Bucket, f.Filter))
+			} else if f.report(err); s != nil && latest.Swap(s) != s && !first {
+				changed(s.Revision)
 			}
 		})
-		if err != nil {
-			return err
-		}
-		return fn(keys)
+		return cmp.Or(context.Cause(ctx), nats.ErrConnectionClosed)
 	}
-	if err := snapshot(0); err != nil {
-		return Explain(err, f.Bucket, f.Filter)
+	return f.run(ctx, watch, time.Tick(repeatEvery), func(uint64) error { return show(latest.Load()) })
+}
+
+// report tells the user when the watch starts to fail, and when it works again.
+func (f *Follower) report(err error) {
+	if err != nil && !f.failing {
+		f.Notify(fmt.Sprintf("cannot watch %s > %s, will retry: %v", f.Bucket, f.Filter, err))
+	} else if err == nil && f.failing {
+		f.Notify(fmt.Sprintf("watching %s > %s again", f.Bucket, f.Filter))
 	}
-	// Also reread the keys periodically, because a watch does not report keys that expire without a delete marker or
-	// that a stream purge removes.
-	interval := rescanMax
-	if ttl := b.Info.Config.MaxAge; ttl > 0 {
-		interval = min(max(ttl/10, time.Second), rescanMax)
-	}
-	rescan := time.NewTicker(interval)
-	defer rescan.Stop()
-	f.always = true // The keys may have been deleted since the first snapshot.
-	return f.run(ctx, b, rescan.C, snapshot)
+	f.failing = err != nil
 }
 
 // run calls act after the watched keys change and on every tick. If act fails, run retries it.
-func (f *Follower) run(ctx context.Context, b *natskv.Bucket, tick <-chan time.Time, act func(revision uint64) error) error {
-	var watch sync.WaitGroup
-	defer watch.Wait()
+func (f *Follower) run(ctx context.Context, watch func(context.Context, func(revision uint64)) error, tick <-chan time.Time, act func(revision uint64) error) error {
+	var watching sync.WaitGroup
+	defer watching.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var revision atomic.Uint64
 	changed := make(chan struct{}, 1)
-	watch.Go(func() {
-		cancel(f.watch(ctx, b, func(latest uint64) {
+	watching.Go(func() {
+		cancel(watch(ctx, func(latest uint64) {
 			revision.Store(latest)
 			loop.Wake(changed)
 		}))
@@ -147,28 +159,26 @@ func (f *Follower) watch(ctx context.Context, b *natskv.Bucket, changed func(rev
 	}
 	known, view := map[string]version{}, map[string]version{} // view is nil after the initial view
 	var last uint64
-	started, failing := false, false
+	started := false
 	b.Follow(ctx, natskv.WatchOptions{Filter: f.Filter, NoValues: true}, func(e *natskv.Entry, err error) {
 		switch {
 		case err != nil:
-			if denied := f.Explain(err); !started && cli.ExitCode(denied) == cli.ExitAuth {
-				cancel(denied)
-			} else if !failing {
-				f.Notify(fmt.Sprintf("cannot watch %s > %s, will retry: %v", f.Bucket, f.Filter, err))
+			if !started && natskv.Denied(err) {
+				cancel(err)
+			} else {
+				f.report(err)
 			}
-			view, last, failing = map[string]version{}, 0, true
+			view, last = map[string]version{}, 0
 		case e == nil:
 			differs := !f.SkipDeletes && len(view) != len(known)
 			for key, v := range view { // order: any difference counts
 				differs = differs || known[key] != v
 			}
-			if differs && (started || !f.SkipInitial) || !started && f.always {
+			if differs && (started || !f.SkipInitial) {
 				changed(last)
 			}
-			if failing {
-				f.Notify(fmt.Sprintf("watching %s > %s again", f.Bucket, f.Filter))
-			}
-			known, view, started, failing = view, nil, true, false
+			f.report(nil)
+			known, view, started = view, nil, true
 		default:
 			keys := known
 			if view != nil {

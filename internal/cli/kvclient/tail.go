@@ -32,8 +32,8 @@ func (c Client) Tail(ctx context.Context, b *natskv.Bucket, filter string, o Wat
 		case ctx.Err() != nil:
 		case errors.Is(err, natskv.ErrReplaced):
 			notify(fmt.Sprintf("bucket %s was restored or recreated, so the watch starts over with its current values", b.Name))
-		case refused != nil && refused.ErrorCode != natskv.CodeUnavailable && (!started || refused.Code == 400 || refused.Code == 403),
-			err != nil && !started && cli.ExitCode(c.Explain(err)) == cli.ExitAuth:
+		case refused != nil && !natskv.Temporary(err) && (!started || refused.Code == 400 || refused.Code == 403),
+			!started && natskv.Denied(err):
 			cancel(err)
 		case err != nil:
 			if !failing {
