@@ -73,7 +73,7 @@ func (s *Stream) reclaimAuxiliary(tight bool) {
 	}
 	aux := &s.admission.aux
 	if m.AuxiliaryBytes() > 0 && m.HasExpiredIDs(s.LogTime()-idSlack) {
-		s.expire(nil)
+		s.expire()
 	}
 	if !tight || !m.HasSchedules() || !aux.sweeping.CompareAndSwap(false, true) {
 		return

@@ -4,7 +4,9 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -69,7 +71,7 @@ func (t *timed) tick() {
 		}
 		s.recordLogTime()
 		if s.overdue() {
-			s.expire(nil)
+			s.expire()
 		}
 	}
 }
@@ -77,13 +79,32 @@ func (t *timed) tick() {
 // expiry serializes the removal of a stream's expired messages. Reads that arrive during one removal all share the
 // next.
 type expiry struct {
-	recording atomic.Bool // a LogTime command is in flight
+	recording atomic.Bool   // a LogTime command is in flight
+	written   atomic.Uint64 // by clients during the last expiry command; the next one must keep pace
 
 	mu      sync.Mutex
 	running bool
-	waiting []func(error) // reads for the next round
+	waiting []expiryRead  // reads for the next round
 	elected chan struct{} // closed at the next change of leader; nil if no one has asked
 }
+
+// expiryRead is a read that waits for the removal of expired messages.
+type expiryRead struct {
+	done  func(error)
+	skips bool // see Stream.ReadSkipping
+}
+
+const (
+	// backlogAfter is how long a removal runs before the reads that can skip expired messages stop waiting for it.
+	backlogAfter = 500 * time.Millisecond
+
+	// The messages that one command expires, so that it delays other writes by no more than tens of milliseconds.
+	expireStep      = 2048
+	expireStepRocks = 512
+)
+
+// errBacklog ends a round of expiry that has left expired messages.
+var errBacklog = errors.New("cluster: more messages have expired")
 
 // expiryAttemptsMax bounds the attempts to commit one expiry command; see Stream.drain.
 const expiryAttemptsMax = 3
@@ -133,12 +154,22 @@ func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
 // ReadNewest is like ReadIndex, but prepares only a read of the newest message that matches filter. A replica that holds a
 // read lease can then answer without waiting for writes to other keys. An empty filter matches the whole stream.
 func (s *Stream) ReadNewest(filter string, done func(error)) {
+	s.readUnexpired(filter, expiryRead{done: done})
+}
+
+// ReadSkipping is like ReadNewest, but does not wait for the end of a long removal. The caller must then skip the messages
+// in stream.Stream.ExpiryBacklog.
+func (s *Stream) ReadSkipping(filter string, done func(error)) {
+	s.readUnexpired(filter, expiryRead{done: done, skips: true})
+}
+
+func (s *Stream) readUnexpired(filter string, read expiryRead) {
 	s.startRead(replica.Read{Key: filter, Done: func(err error) {
 		if err != nil || !s.overdue() {
-			done(err)
+			read.done(err)
 			return
 		}
-		s.expire(done)
+		s.expire(read)
 	}})
 }
 
@@ -170,39 +201,107 @@ func (s *Stream) startRead(read replica.Read) {
 // can be read. Unlike ReadIndex, it does not wait until all other expired messages are removed.
 func (s *Stream) ExpireKey(filter string, done func(error)) {
 	if !s.c.Understands(meta.FormatLogTime) {
-		s.expire(done)
+		s.expire(expiryRead{done: done})
 		return
 	}
-	s.drain(stream.EncodeExpireNewest(filter), func(err error) { s.readAfter(err, done) })
+	s.drain(func() error {
+		for {
+			if n, err := s.commitExpiry(stream.EncodeExpireNewest(filter)); err != nil || n < stream.ExpireMax {
+				return err
+			}
+		}
+	}, func(err error) { s.readAfter(err, done) })
 }
 
-// expire removes all messages whose TTL has ended. It then calls read, if not nil, to resume a read that was waiting
-// for the removal.
-func (s *Stream) expire(read func(error)) {
+// expire removes all messages whose TTL has ended, and then resumes the given reads.
+func (s *Stream) expire(reads ...expiryRead) {
 	e := &s.expiry
 	e.mu.Lock()
-	if read != nil {
-		e.waiting = append(e.waiting, read)
-	}
-	if e.running {
-		e.mu.Unlock()
-		return
-	}
-	reads := e.waiting
-	e.running, e.waiting = true, nil
+	idle := !e.running
+	e.running, e.waiting = true, append(e.waiting, reads...)
 	e.mu.Unlock()
-	s.drain(stream.EncodeExpire(), func(err error) {
+	if idle {
+		s.expireRound(backlogAfter)
+	}
+}
+
+// expireRound removes expired messages for about the given time, on behalf of the reads that are waiting. It starts
+// another round if messages or reads are left.
+func (s *Stream) expireRound(length time.Duration) {
+	e := &s.expiry
+	e.mu.Lock()
+	reads := e.waiting
+	e.waiting = nil
+	e.mu.Unlock()
+	s.drain(func() error { return s.expireFor(length) }, func(err error) {
+		backlog := errors.Is(err, errBacklog)
+		var left []expiryRead
 		for _, read := range reads {
-			s.readAfter(err, read)
+			switch {
+			case !backlog:
+				s.readAfter(err, read.done)
+			case read.skips:
+				s.readInBacklog(read)
+			default:
+				left = append(left, read)
+			}
 		}
 		e.mu.Lock()
-		more := len(e.waiting) > 0
-		e.running = false
+		e.waiting = append(left, e.waiting...)
+		more := len(e.waiting) > 0 || backlog && s.leads()
+		e.running = more
 		e.mu.Unlock()
-		if more {
-			s.expire(nil)
+		switch {
+		case more && backlog:
+			s.expireRound(0)
+		case more:
+			s.expireRound(backlogAfter)
 		}
 	})
+}
+
+// readInBacklog resumes a read that skips expired messages, once the local replica knows which those are.
+func (s *Stream) readInBacklog(read expiryRead) {
+	s.ReadKey("", func(err error) {
+		if m := s.Machine(); err == nil && m != nil && m.ExpiryBacklog() == nil && s.overdue() {
+			s.expire(read) // The replica may have received a snapshot in place of the command.
+			return
+		}
+		read.done(err)
+	})
+}
+
+// expireFor commits expiry commands until none is needed. It returns errBacklog after the first that exceeds the time.
+func (s *Stream) expireFor(length time.Duration) error {
+	for began := time.Now(); ; {
+		limit, command := uint64(stream.ExpireMax), stream.EncodeExpire()
+		if s.c.Understands(meta.FormatSteps) {
+			if limit = expireStep; s.Config().Engine() == api.StorageRocksDB {
+				limit = expireStepRocks
+			}
+			limit = min(limit+2*s.expiry.written.Load(), stream.ExpireMax) // A write can expire twice: as a value and as a marker.
+			command = stream.EncodeExpireSome(limit)
+		}
+		before := s.lastSeq()
+		n, err := s.commitExpiry(command)
+		if s.Config().SubjectDeleteMarkerTTL > 0 {
+			before += n
+		}
+		s.expiry.written.Store(max(s.lastSeq(), before) - before)
+		if err != nil || n < limit {
+			return err
+		}
+		if time.Since(began) >= length {
+			return errBacklog
+		}
+	}
+}
+
+func (s *Stream) lastSeq() uint64 {
+	if m := s.Machine(); m != nil {
+		return m.State().LastSeq
+	}
+	return 0
 }
 
 // readAfter resumes a read that had to wait for the removal of expired messages. If the removal failed with err, the
@@ -215,12 +314,12 @@ func (s *Stream) readAfter(err error, read func(error)) {
 	s.ReadKey("", read)
 }
 
-// drain proposes an expiry command repeatedly until no expired message remains. It starts its own goroutine, because
+// drain calls remove, which commits expiry commands, and then done. It starts its own goroutine, because
 // its callers may be on a shard's goroutine or hold the route's lock, and so must not block.
 //
-// The command is idempotent, so drain retries it after an unknown outcome. It also retries as soon as the leader
+// The commands are idempotent, so drain retries after an unknown outcome. It also retries as soon as the leader
 // changes, because a paused or partitioned leader never answers. The first success ends the wait.
-func (s *Stream) drain(command []byte, done func(error)) {
+func (s *Stream) drain(remove func() error, done func(error)) {
 	if s.c.Ctx.Err() != nil {
 		done(ErrUnavailable)
 		return
@@ -232,7 +331,10 @@ func (s *Stream) drain(command []byte, done func(error)) {
 		var asked uint64 // the Raft id of the leader that has the latest attempt; 0 while it waits for one
 		attempt := func() {
 			attempts, running, asked = attempts+1, running+1, s.status().Leader
-			s.c.Go(func() { outcomes <- s.drainOnce(command) })
+			s.c.Go(func() {
+				defer env{s.c}.TurnEnd()
+				outcomes <- remove()
+			})
 		}
 		for attempt(); ; {
 			elected := s.expiry.nextLeader()
@@ -245,7 +347,7 @@ func (s *Stream) drain(command []byte, done func(error)) {
 			case <-elected:
 			case err := <-outcomes:
 				switch running--; {
-				case err != nil && running > 0:
+				case err != nil && !errors.Is(err, errBacklog) && running > 0:
 				case errors.Is(err, ErrUnknown) && attempts < expiryAttemptsMax:
 					attempt()
 				default:
@@ -257,18 +359,16 @@ func (s *Stream) drain(command []byte, done func(error)) {
 	})
 }
 
-// drainOnce is one attempt of Stream.drain.
-func (s *Stream) drainOnce(command []byte) error {
-	defer env{s.c}.TurnEnd()
-	for {
-		r, err := s.commit(command)
-		if err == nil && len(r.Republish) > 0 && s.c.opts.Republish != nil {
-			s.c.opts.Republish(s, r.Republish)
-		}
-		if err != nil || r.Purged < stream.ExpireMax {
-			return err
-		}
+// commitExpiry commits an expiry command, publishes its markers, and returns its Result.Purged.
+func (s *Stream) commitExpiry(command []byte) (uint64, error) {
+	r, err := s.commit(command)
+	if err != nil {
+		return 0, err
 	}
+	if len(r.Republish) > 0 && s.c.opts.Republish != nil {
+		s.c.opts.Republish(s, r.Republish)
+	}
+	return r.Purged, nil
 }
 
 // commit proposes a command and waits for its result.

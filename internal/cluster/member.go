@@ -62,7 +62,14 @@ func (s *Stream) closeEngine(l *local) error {
 // one and leads here. It is called whenever one of the two may have become true.
 func (s *Stream) configure() {
 	a, m, r := s.assign.Load(), s.Machine(), s.rep.Load()
-	if s.gone.Load() || m == nil || r == nil || !r.Status().Leading || m.ConfigRevision() >= a.Revision {
+	if s.gone.Load() || m == nil || r == nil || !r.Status().Leading {
+		return
+	}
+	if m.ConfigRevision() >= a.Revision {
+		if m.NeedsTracking() && s.c.Understands(meta.FormatSteps) {
+			// The command is idempotent, and the maintenance loop repeats it after a failure.
+			_ = r.Propose([]byte{byte(stream.KindTrackVanished)}, WaiterFunc(func(any, error) {}))
+		}
 		return
 	}
 	if !s.configuring.CompareAndSwap(false, true) {
@@ -73,6 +80,7 @@ func (s *Stream) configure() {
 	if s.c.Understands(meta.FormatIncarnations) {
 		next.Incarnation = a.Incarnation()
 	}
+	next.Stepwise = s.c.Understands(meta.FormatSteps)
 	next.Leases = s.c.Understands(meta.FormatLeases)
 	next.Writers = a.Config.MayHoldWriters() && s.c.Understands(meta.FormatAudit)
 	next.Retains = next.Config.Retain() > 0 && s.c.Understands(meta.FormatRetain)

@@ -159,7 +159,7 @@ func (c streamCall) settled() {
 
 func (c streamCall) informed(cs *cluster.Stream, req *api.StreamInfoRequest) {
 	c.atLeader(cs, func() {
-		c.read(cs, func(m *stream.Stream) {
+		c.readSkipping(cs, req.SubjectsFilter == "", func(m *stream.Stream) {
 			c.countElsewhere(cs, nil, func(n int, _ []uint64) {
 				resp, err := c.infoResponse(cs, m, req, n)
 				if err != nil {

@@ -45,7 +45,7 @@ func (c consumerCall) info() {
 		return
 	}
 	c.findConsumer(func(cs *cluster.Stream, one *delivery.Consumer) {
-		c.read(cs, func(*stream.Stream) { c.respondConsumer(cs, one) })
+		c.readSkipping(cs, true, func(*stream.Stream) { c.respondConsumer(cs, one) })
 	})
 }
 

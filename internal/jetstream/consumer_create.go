@@ -76,7 +76,7 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 		case replicatedIn(&q.Config, cs.Config()):
 			c.createReplicated(cs, set, &q)
 		default:
-			c.read(cs, func(source *stream.Stream) { c.createEphemeral(source, set, &q) })
+			c.readSkipping(cs, skipsBacklog(cs.Config(), &q.Config), func(source *stream.Stream) { c.createEphemeral(source, set, &q) })
 		}
 	})
 }
@@ -273,11 +273,12 @@ func (c consumerCall) createLimited(
 			c.createEphemeral(source, set, q)
 		}
 	}
+	skips := !replicatedIn(&q.Config, cs.Config()) && skipsBacklog(cs.Config(), &q.Config)
 	c.countElsewhere(cs, silent, func(count int, silent []uint64) {
 		if n.Elsewhere, n.Silent = count, silent; count > 0 && named {
-			c.unlessRemote(cs, n.Name, func() { c.read(cs, create) }, silent...)
+			c.unlessRemote(cs, n.Name, func() { c.readSkipping(cs, skips, create) }, silent...)
 			return
 		}
-		c.read(cs, create)
+		c.readSkipping(cs, skips, create)
 	})
 }

@@ -36,7 +36,7 @@ func (c streamCall) msgGetHere(cs *cluster.Stream, req *api.MsgGetRequest) {
 		op = opstats.Begin(opstats.Get)
 	}
 	done := func(r opstats.Result) { c.svc.ops.Done(op, r) }
-	c.read(cs, func(m *stream.Stream) {
+	c.readSkipping(cs, direct.SkipsExpired(cs.Config(), req), func(m *stream.Stream) {
 		msg, ok, err := direct.Lookup(m, req)
 		switch {
 		case err != nil:

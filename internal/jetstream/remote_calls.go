@@ -191,7 +191,12 @@ func (c *call) whenKnown(token int, fn func()) {
 // read runs fn on a worker once the local machine of the stream shows every write that was
 // acknowledged before.
 func (c *call) read(cs *cluster.Stream, fn func(*stream.Stream)) {
-	cs.ReadIndex(func(err error) {
+	cs.ReadIndex(c.thenRead(cs, fn))
+}
+
+// thenRead returns the callback of a read index, which runs fn on a worker.
+func (c *call) thenRead(cs *cluster.Stream, fn func(*stream.Stream)) func(error) {
+	return func(err error) {
 		m := cs.Machine()
 		if err == nil && m == nil {
 			err = cluster.ErrUnavailable
@@ -201,7 +206,7 @@ func (c *call) read(cs *cluster.Stream, fn func(*stream.Stream)) {
 			return
 		}
 		c.later(func() { fn(m) })
-	})
+	}
 }
 
 // readFailed goes on with a request for which the replica here could not be read.

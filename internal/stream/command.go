@@ -79,6 +79,10 @@ type Configure struct {
 	// Leases is set from meta.FormatLeases on. Without it, the metadata and headers of kept TTLs and leases are plain data.
 	Leases bool `json:"leases,omitempty"`
 
+	// Stepwise is set from meta.FormatSteps on. A lower history limit and large purges then take several log entries, and a
+	// bucket keeps a changelog.Vanished.
+	Stepwise bool `json:"stepwise,omitempty"`
+
 	// Jump is added to the revision when a mirror is promoted to an ordinary bucket. It needs meta.FormatRestore.
 	Jump uint64 `json:"jump,omitempty"`
 

@@ -21,6 +21,8 @@ const ExpireMax = 8192
 type ageHead struct {
 	seq  uint64
 	time int64
+
+	from uint64 // where the search continues; the messages before it never expire
 }
 
 // NextDeadline returns the earliest time, in Unix nanoseconds, at which an Expire command would have an effect. ok is
@@ -32,6 +34,9 @@ func (s *Stream) NextDeadline() (at int64, ok bool) {
 
 // nextDeadline computes NextDeadline for the state that r shows.
 func (s *Stream) nextDeadline(r storage.Reader, set *settings) (int64, error) {
+	if s.trimming != nil {
+		return 1, nil // Immediately.
+	}
 	var at int64
 	if _, expires, ok := r.NextExpiry(); ok {
 		at = expires
@@ -54,7 +59,7 @@ func (s *Stream) oldestAging(r storage.Reader) (head ageHead, ok bool, err error
 	if st.Msgs == 0 {
 		return ageHead{}, false, nil
 	}
-	from := max(s.ageHead.seq, st.FirstSeq)
+	from := max(s.ageHead.from, st.FirstSeq)
 	for {
 		seq, _, ok := r.NextSeq(nil, from)
 		if !ok {
@@ -68,10 +73,11 @@ func (s *Stream) oldestAging(r storage.Reader) (head ageHead, ok bool, err error
 			return ageHead{}, false, fmt.Errorf("stream: find the oldest message: load message %d: %w", seq, err)
 		}
 		if m.Expires != storage.NeverExpires {
-			s.ageHead = ageHead{seq, m.Time}
+			s.ageHead = ageHead{seq, m.Time, seq}
 			return s.ageHead, true, nil
 		}
 		from = seq + 1
+		s.ageHead.from = from
 	}
 }
 
@@ -91,22 +97,32 @@ func (a *apply) setExpiry(msg *storage.Message, ttl messageTTL) {
 	}
 }
 
-// expire removes up to ExpireMax messages that have expired by the command's timestamp. It stores delete markers for
-// them if the stream is configured to.
-func (a *apply) expire(r *Result) error {
+// expire removes up to limit messages that have expired by the command's timestamp. It stores delete markers for them if
+// the stream is configured to. It also continues to apply a lowered history limit. r.Purged is limit if work may be left.
+func (a *apply) expire(limit uint64, r *Result) error {
 	if a.set == nil {
 		return nil
 	}
-	now := a.stamp
-	for n := 0; n < ExpireMax; n++ {
-		seq, ok, err := a.nextExpired(now)
-		if !ok || err != nil {
+	for ; r.Purged < limit; r.Purged++ {
+		seq, ok, err := a.nextExpired(a.stamp)
+		if err != nil {
 			return err
+		}
+		if !ok {
+			break
 		}
 		if err := a.expireOne(seq, r); err != nil {
 			return err
 		}
-		r.Purged++
+	}
+	if a.s.trimming != nil && r.Purged < limit {
+		if err := a.trimHistories(string(a.s.trimming[1:]), limit-r.Purged); err != nil {
+			return err
+		}
+	}
+	if r.Purged == limit || a.s.trimming != nil {
+		r.Purged = limit
+		a.s.backlogAt.Store(a.stamp)
 	}
 	return nil
 }
@@ -207,6 +223,9 @@ func (a *apply) expireOne(seq uint64, r *Result) error {
 	_, subj, ok := a.tx.NextSeq(nil, seq)
 	if !ok {
 		return errors.Join(a.tx.Err(), fmt.Errorf("stream: expiring message %d is missing", seq))
+	}
+	if err := a.trimBeforeExpiry(subj, seq); err != nil {
+		return err
 	}
 	marked := false
 	if a.set.Config.SubjectDeleteMarkerTTL > 0 {

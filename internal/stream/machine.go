@@ -44,7 +44,9 @@ type Stream struct {
 	written   atomic.Uint64 // see WrittenBytes
 	logTime   atomic.Pointer[LogTime]
 	lineage   atomic.Pointer[lineage]
-	window    atomic.Pointer[changelog.Window] // nil: there is no retention window
+	window    atomic.Pointer[changelog.Window]   // nil: there is no retention window
+	vanished  atomic.Pointer[changelog.Vanished] // nil: not tracked
+	backlogAt atomic.Int64                       // the time of the last expiry command that left work; see ExpiryBacklog
 	consumers consumer.Registry
 	schedules schedules
 	leases    LeaseTable
@@ -54,12 +56,13 @@ type Stream struct {
 	idleLocks idleLocks
 
 	// The rest belongs to the owner alone.
-	lastID  []byte
-	ageHead ageHead
-	events  []Event // of the change in progress
-	frozen  storage.Held
-	scratch header.Parsed
-	coming  [storage.PrefetchMax][]byte // scratch of prefetch
+	lastID   []byte
+	ageHead  ageHead
+	trimming []byte  // the record auxTrim, or nil
+	events   []Event // of the change in progress
+	frozen   storage.Held
+	scratch  header.Parsed
+	coming   [storage.PrefetchMax][]byte // scratch of prefetch
 }
 
 // settings is a configuration with what is derived from it.
@@ -118,6 +121,9 @@ func (s *Stream) load() (err error) {
 		s.dedup.reset()
 	}
 	s.ageHead = ageHead{}
+	s.trimming, _ = s.engine.Aux(auxTrim)
+	s.vanished.Store(changelog.LoadVanished(s.engine))
+	s.backlogAt.Store(0)
 	deadline, err := s.nextDeadline(s.engine, s.settings.Load())
 	if err != nil {
 		return err
@@ -201,6 +207,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	}
 	defer tx.Discard() // After a panic the engine must still close; see replica.PanicError.
 	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load(), lineage: s.lineage.Load(), term: at.Term}
+	a.vanished = s.vanished.Load()
 	a.setRetention(s.window.Load())
 	if a.retainer == nil && a.set != nil && a.set.retainFor > 0 {
 		a.configureRetention() // An offline repair of this sole replica has discarded a corrupt window.
@@ -219,6 +226,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 		}
 	}
 	a.prune()
+	a.saveVanished()
 	window, err := a.retainer.finish()
 	if err != nil {
 		return nil, err
@@ -317,6 +325,9 @@ type apply struct {
 	lineage  *lineage  // current within the change
 	retainer *retainer // tx, if the stream has a retention window
 
+	vanished *changelog.Vanished // current within the change
+	storing  string              // the subject of the message that is being stored
+
 	ahead   ahead      // of the batch in progress
 	planned []Schedule // what has changed of schedules, in order
 	purges  []string   // the filters of the purges
@@ -396,7 +407,12 @@ func (a *apply) execute(command []byte, r *Result) error {
 		}
 		return a.configure(c, r)
 	case KindExpire:
-		return a.expire(r)
+		return a.expire(ExpireMax, r)
+	case KindExpireSome:
+		return a.expireSome(body, r)
+	case KindTrackVanished:
+		a.trackVanished()
+		return nil
 	case KindExpireNewest:
 		var err error
 		r.Purged, err = a.expireNewest(string(body), r)
@@ -500,9 +516,9 @@ func (a *apply) configure(c *Configure, r *Result) error {
 	}
 	first := a.set == nil
 	sweep := !first && c.Sweeps && a.set.Config.Retention != api.InterestRetention && !a.set.Config.Restoring()
+	old := a.set
 	a.set = set
 	a.tx.SetAux(auxConfig, b)
-	a.s.ageHead = ageHead{}
 	if first && c.Config.FirstSeq > 1 && a.tx.State().LastSeq == 0 {
 		if err := a.tx.SkipTo(c.Config.FirstSeq - 1); err != nil {
 			return fmt.Errorf("stream: start at sequence %d: %w", c.Config.FirstSeq, err)
@@ -514,5 +530,8 @@ func (a *apply) configure(c *Configure, r *Result) error {
 			return err
 		}
 	}
-	return a.trim()
+	if c.Stepwise || a.vanished != nil {
+		a.trackVanished()
+	}
+	return a.trim(old)
 }

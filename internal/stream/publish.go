@@ -328,6 +328,7 @@ func (a *apply) store(p *publish, r *Result) error {
 func (p *publish) put(a *apply, msg *storage.Message) (err error) {
 	a.s.events = append(a.s.events, Event{Seq: msg.Seq, Subject: p.name})
 	a.s.observers.changes.store(p, msg)
+	a.storing = p.name
 	a.indexStored(msg, p.prior.Last)
 	if tx, ok := a.tx.(storage.Overwriter); ok && p.prior.Msgs == 1 && p.rollup == rollupNone && a.set.Config.MaxMsgsPerSubject == 1 {
 		a.s.events = append(a.s.events, Event{Seq: p.prior.Last, Subject: p.name, Removed: true})
@@ -336,6 +337,7 @@ func (p *publish) put(a *apply, msg *storage.Message) (err error) {
 		err = a.makeRoom(p, msg.Seq)
 	}
 	a.s.observers.changes.stored()
+	a.storing = ""
 	if err != nil {
 		return fmt.Errorf("stream: store message %d: %w", msg.Seq, err)
 	}

@@ -22,6 +22,7 @@ type KeyRange struct {
 // keys are read from one consistent view. Range returns that view's last sequence, and the subject after which to
 // continue, or "" at the end. take must accept the first message. Any goroutine may call Range.
 func (s *Stream) Range(q KeyRange, take func(*storage.Message) bool) (last uint64, next string, err error) {
+	expired := s.ExpiryBacklog()
 	held := s.Freeze()
 	defer held.Release()
 	if h, ok := held.(storage.HeaderReader); ok && !q.Values {
@@ -29,7 +30,7 @@ func (s *Stream) Range(q KeyRange, take func(*storage.Message) bool) (last uint6
 	}
 	done, examined := q.After, 0
 	err = eachNewest(held, q, func(m *storage.Message) bool {
-		if examined == q.ExaminedMax || !header.IsMarker(m.Header) && !take(m) {
+		if examined == q.ExaminedMax || !header.IsMarker(m.Header) && (expired == nil || !expired(m)) && !take(m) {
 			next = done
 			return false
 		}

@@ -26,6 +26,7 @@ func (a *apply) removed(seq uint64, subj string) {
 	a.s.events = append(a.s.events, Event{Seq: seq, Subject: subj, Removed: true})
 	a.s.observers.changes.remove(a.tx, seq, subj)
 	a.keyRemoved(subj)
+	a.noteVanished(seq, subj)
 	a.indexRemoved(seq, subj)
 }
 
@@ -102,16 +103,15 @@ func (a *apply) trimTotals() error {
 	}
 }
 
-// trim makes the whole stream obey a new configuration.
-func (a *apply) trim() error {
-	if n := a.set.Config.MaxMsgsPerSubject; n > 0 {
-		err := a.eachSubject(nil, "", func(subj string, s storage.SubjectState) error {
-			if s.Msgs <= uint64(n) {
-				return nil
-			}
-			return a.trimSubject(subj, s.Msgs-uint64(n))
-		})
-		if err != nil {
+// trim applies the limits of the configuration that has replaced old.
+func (a *apply) trim(old *settings) error {
+	if c := &a.set.Config; a.lowersHistory(old) {
+		limit := uint64(1 << 56)
+		// Limits on the totals must not count revisions that are about to go.
+		if a.set.Stepwise && (c.Discard != api.DiscardOld || c.MaxMsgs <= 0 && c.MaxBytes <= 0) {
+			limit = stepRemovals
+		}
+		if err := a.trimHistories("", limit); err != nil {
 			return err
 		}
 	}
@@ -191,6 +191,7 @@ func (a *apply) purge(p Purge, r *Result) (err error) {
 	if r.Err != nil || p.Filter != "" && !subject.Valid(p.Filter) {
 		return nil
 	}
+	p = a.inSteps(p)
 	defer a.logRemovals()()
 	a.s.observers.changes.purge(a.tx, p.Filter)
 	defer a.s.observers.changes.purged()
@@ -218,6 +219,7 @@ func (a *apply) purgeSome(p Purge) (purged uint64, rest *Purge, err error) {
 	if p.Filter == "" || p.Filter == ">" {
 		purged, err = a.removeFirst(nil, p.Seq, p.Most)
 	} else {
+		visited := uint64(0)
 		err = a.eachSubject([]string{p.Filter}, p.After, func(subj string, _ storage.SubjectState) error {
 			seqs := a.oldest(subj, p.Seq, p.Most-purged)
 			purged += uint64(len(seqs))
@@ -227,11 +229,13 @@ func (a *apply) purgeSome(p Purge) (purged uint64, rest *Purge, err error) {
 			if purged == p.Most {
 				return errEnough // The same subject comes first again: more of it may be left.
 			}
-			p.After = subj
+			if p.After, visited = subj, visited+1; a.set.Stepwise && visited == p.Most*visitsPerRemoval {
+				return errEnough
+			}
 			return nil
 		})
 		if err == errEnough {
-			err = nil
+			return purged, &p, nil
 		}
 	}
 	if err != nil || purged < p.Most {

@@ -69,6 +69,8 @@ const (
 
 	FormatCompaction = 12 // servers remove old delete markers
 
+	FormatSteps = 12 // large removals take small steps, and buckets track them for strict resumes
+
 	FormatHistories = 12 // a stream records where its history branched
 
 	FormatOrigins = 12 // messages between servers say whether they carry a bucket's data
@@ -102,6 +104,7 @@ var Protections = []Protection{
 	{FormatBareMembers, "rollback of values that are close to the size limit, which is refused until then"},
 	{FormatSettings, "bucket settings that a concurrent update cannot undo"},
 	{FormatRestore, "fencing tokens that keep increasing when a mirror is promoted"},
+	{FormatSteps, "expiry and trimming in small steps, and strict resumes that are refused only for the watched keys"},
 	{FormatCompaction, "compaction of delete markers by the server, which buckets cannot enable yet"},
 }
 

@@ -49,10 +49,10 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	defer s.tracking.addConfig(-charge)
 	log := s.changeLog(source)
 	var refused *api.Error
-	view := new(heldView)
+	view, expired := new(heldView), source.ExpiryBacklog()
 	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
-		if spec, refused = s.planStart(r, log, &cfg); refused == nil && consumer.HoldsFirst(&cfg) {
-			spec.First = r.(*stream.FrozenView).Keep()
+		if spec, refused = s.planStart(r, log, &cfg); refused == nil && (consumer.HoldsFirst(&cfg) || expired != nil && consumer.IsWatcher(&cfg)) {
+			spec.First, spec.Expired = r.(*stream.FrozenView).Keep(), expired
 			view.size, view.written = int64(source.StoredBytes()), int64(source.WrittenBytes())
 		}
 		return spec

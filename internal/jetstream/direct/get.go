@@ -95,6 +95,10 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 		if d.stream.ReadKey(q.last, g.onIndex); !g.met.Swap(true) {
 			return
 		}
+	case SkipsExpired(d.stream.Config(), q.request):
+		if d.stream.ReadSkipping(q.request.LastFor, g.onIndex); !g.met.Swap(true) {
+			return
+		}
 	default:
 		if d.stream.ReadNewest(q.request.LastFor, g.onIndex); !g.met.Swap(true) {
 			return

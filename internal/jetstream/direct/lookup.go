@@ -4,6 +4,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // SelectsOne reports whether a request selects a single message, without conflicting criteria.
@@ -20,8 +21,23 @@ func conflicting(r *api.MsgGetRequest) bool {
 	return last && (r.Seq != 0 || next || timed) || timed && r.Seq != 0
 }
 
+// SkipsExpired reports whether Lookup can answer a request during an expiry backlog: it names a revision or one key.
+func SkipsExpired(cfg *api.StreamConfig, r *api.MsgGetRequest) bool {
+	return r.NextFor == "" && r.StartTime == nil && r.Batch == 0 && len(r.MultiLast) == 0 && !subject.HasWildcard(r.LastFor) &&
+		stream.Skippable(cfg, r.LastFor != "")
+}
+
 // Lookup finds the one message that a request asks for.
 func Lookup(m *stream.Stream, r *api.MsgGetRequest) (storage.Message, bool, error) {
+	expired := m.ExpiryBacklog()
+	msg, ok, err := lookup(m, r)
+	if ok && expired != nil && expired(&msg) && SkipsExpired(m.Config(), r) {
+		return storage.Message{}, false, nil
+	}
+	return msg, ok, err
+}
+
+func lookup(m *stream.Stream, r *api.MsgGetRequest) (storage.Message, bool, error) {
 	from := r.Seq
 	if r.StartTime != nil {
 		var err error

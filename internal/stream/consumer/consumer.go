@@ -22,6 +22,8 @@ type Spec struct {
 	// First, if not nil, is what the stream holds now. The consumer delivers from it what there is to be
 	// delivered so far, and releases it: see first.
 	First storage.Frozen
+	// Expired, if not nil, selects the messages of First that have expired and must not be delivered.
+	Expired func(*storage.Message) bool
 	// MayExhaust reports whether all servers can replay opExhaust. It matters only for a replicated consumer; nil means no.
 	MayExhaust func() bool
 	// FeedStart makes the consumer a watcher that also receives superseded revisions, if its Log is set.
@@ -105,6 +107,7 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 			h.HeadersOnly() // An update of the configuration lets go of it.
 		}
 		c.source.hold(spec.First, now)
+		c.skipExpired(r, spec.Expired)
 	}
 	c.flow, c.pausing = newFlow(), c.paused(now)
 	c.receipt = receipt{Receipt: spec.Receipt, watched: spec.Watched}

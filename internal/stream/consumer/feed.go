@@ -230,6 +230,35 @@ func intact(r storage.Reader, from, end uint64) bool {
 	return r.Count(nil, from, false)-r.Count(nil, end, false) == end-from
 }
 
+// unaffected reports whether the engine certainly has every revision in [from, end) that matches the filters. log may be
+// nil.
+func unaffected(r storage.Reader, log *changelog.Log, filters []string, from, end uint64) bool {
+	v := changelog.LoadVanished(r)
+	if v == nil || v.Highest(filters) >= from {
+		return false
+	}
+	// A missing revision was overwritten then, so it precedes the oldest stored revision of a current key.
+	ok, stored := true, from // The engine has every revision in [from, stored).
+	r.Subjects(filters, "", func(_ string, s storage.SubjectState) bool {
+		seq := s.First
+		for log != nil && seq > from {
+			prev, known := log.Previous(seq)
+			if !known {
+				break
+			}
+			if seq = prev; from <= seq && seq < end {
+				ok = false
+				return false
+			}
+		}
+		for ; ok && stored < min(seq, end); stored++ { // The predecessor of seq is unknown.
+			_, ok = subjectAt(r, stored)
+		}
+		return ok
+	})
+	return ok
+}
+
 // FeedStart specifies the change log that a watcher reads and, for a resumed watch, where it starts.
 type FeedStart struct {
 	Log     *changelog.Log // nil: the consumer reads the engine only
@@ -276,9 +305,8 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 }
 
 // PlanResume decides how a watcher resumes at revision from. The watcher misses nothing if every revision since then is
-// in the change log, in the archive of retained revisions or still in the engine. Otherwise the result reports a gap.
-// It does so whatever the watcher's filters are, because the subjects of the missing revisions are unknown. log may be
-// nil.
+// in the change log, in the archive of retained revisions or still in the engine. Otherwise the result reports a gap,
+// unless none of the missing revisions can match the watcher's filters. log may be nil.
 func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) FeedStart {
 	end := r.State().LastSeq + 1
 	w := FeedStart{Log: log, From: end}
@@ -300,6 +328,8 @@ func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, f
 		// revisions.
 		w.From = end
 	}
-	w.Skipped = Gap{from, w.From - 1}
+	if !unaffected(r, log, Filters(cfg), from, w.From) {
+		w.Skipped = Gap{from, w.From - 1}
+	}
 	return w
 }

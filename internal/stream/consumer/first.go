@@ -101,7 +101,7 @@ func (s *source) replaced(r storage.Reader) {
 		from = s.cursor.next
 	}
 	next := f.next
-	s.leaveWindow(r, !intact(r, from, end))
+	s.leaveWindow(r, !intact(r, from, end) && !unaffected(r, nil, f.selector.Filters, from, end))
 	f.next = max(f.next, next)
 }
 

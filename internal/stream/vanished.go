@@ -1,0 +1,56 @@
+package stream
+
+import (
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/stream/changelog"
+)
+
+// KindTrackVanished makes a bucket keep a changelog.Vanished, as Configure.Stepwise does. It is for buckets that were
+// last configured before meta.FormatSteps, and needs that format.
+const KindTrackVanished Kind = 56
+
+// issuesRevisions reports whether the stream is a bucket that has stored each of its revisions.
+func (set *settings) issuesRevisions() bool {
+	return set != nil && strings.HasPrefix(set.Config.Name, "KV_") && set.Config.Mirror == nil && !set.Config.Restoring()
+}
+
+// NeedsTracking reports whether the bucket has strict resumes and lacks a KindTrackVanished command. Any goroutine may
+// call it.
+func (s *Stream) NeedsTracking() bool {
+	set := s.settings.Load()
+	return s.vanished.Load() == nil && set.issuesRevisions() && set.Config.StrictResume()
+}
+
+// trackVanished starts or ends the tracking to match the configuration.
+func (a *apply) trackVanished() {
+	switch {
+	case !a.set.issuesRevisions():
+		a.vanished = nil
+	case a.vanished == nil:
+		a.vanished = changelog.VanishedThrough(a.tx.State().LastSeq)
+	}
+}
+
+// noteVanished records a removed revision, unless a newer one of its key is replacing it.
+func (a *apply) noteVanished(seq uint64, subj string) {
+	if a.vanished == nil || subj == a.storing {
+		return
+	}
+	if a.vanished == a.s.vanished.Load() {
+		changed := *a.vanished
+		a.vanished = &changed
+	}
+	a.vanished.Add(subj, seq)
+}
+
+// saveVanished runs at the end of a log entry.
+func (a *apply) saveVanished() {
+	if a.vanished != nil && a.lineage != a.s.lineage.Load() { // A new history may follow a repair that dropped messages.
+		a.vanished = changelog.VanishedThrough(a.tx.State().LastSeq)
+	}
+	if a.vanished != a.s.vanished.Load() {
+		a.vanished.Save(a.tx)
+		a.s.vanished.Store(a.vanished)
+	}
+}
