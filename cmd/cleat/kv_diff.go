@@ -82,6 +82,9 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 				if err != nil {
 					return err
 				}
+				if err := f.CheckParents(kvclient.Values(entries)); err != nil {
+					return input.refused(err)
+				}
 				after = f.Keys
 				maps.DeleteFunc(after, func(key string, _ []byte) bool { return !subject.Match(pattern, key) })
 			} else {

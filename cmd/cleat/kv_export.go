@@ -101,6 +101,11 @@ func marshalKeys(keys keyfile.Keys, format keyfile.Format) (data []byte, omitted
 			delete(keys, key)
 		}
 	}
+	if format == keyfile.Env {
+		if escaped := keyfile.EscapedInEnv(keys); len(escaped) > 0 {
+			note("warning: these values are escaped for a shell, and a dotenv library may keep the backslashes; use another format for it: " + strings.Join(escaped, ", "))
+		}
+	}
 	data, err = keyfile.Marshal(keys, format)
 	return data, omitted, err
 }

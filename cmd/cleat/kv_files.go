@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,7 +49,7 @@ type fileFlags struct {
 func (o *fileFlags) add(cmd *cobra.Command) {
 	fs := pflag.NewFlagSet("file", pflag.ContinueOnError)
 	fs.Var(&o.Format, "format", "the file's format: "+strings.Join(keyfile.Formats(), ", ")+" (default: detected)")
-	fs.BoolVar(&o.Flatten, "flatten", false, "store nested mappings and lists as dotted keys, such as db.hosts.0")
+	fs.BoolVar(&o.Flatten, "flatten", false, "store nested mappings and lists as dotted keys, such as db.hosts.0 (default for YAML and TOML, unless the bucket has the parent key)")
 	fs.Var(&o.InvalidKeys, "invalid-keys", "rename invalid keys (hosts[0] to hosts.0, a:b to a_b) or skip them, instead of refusing the file")
 	fs.BoolVar(&o.SlashesToDots, "slashes-to-dots", false, "store /shop/color as shop.color, so that filters such as 'shop.>' match it")
 	fs.StringSliceVar(&o.Profiles, "profile", nil, "read the documents of this Spring `PROFILE`, after those without a profile")
@@ -85,13 +86,10 @@ func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error
 	if o.Name = file; file == "-" {
 		o.Name, file = "", "standard input"
 	}
+	o.FlattenNew = !o.set.Changed("flatten")
 	f, err := keyfile.Read(data, o.Options)
 	if err != nil {
-		var hints []string
-		if refusal, ok := errors.AsType[*keyfile.Refusal](err); ok {
-			hints = project(refusal.Details(), escape.Line)
-		}
-		return nil, &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("%s: %w", file, err), Hints: append(hints, "nothing was changed")}
+		return nil, o.refused(err)
 	}
 	if o.Format == "" && f.Format != keyfile.YAML && f.Format != keyfile.JSON {
 		fmt.Fprintf(cli.Stderr, "cleat: reading %s as --format %s\n", file, f.Format)
@@ -103,4 +101,13 @@ func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error
 		fmt.Fprintf(cli.Stderr, "cleat: warning: %s: skipped the invalid key %q\n", file, key)
 	}
 	return f, nil
+}
+
+// refused explains why the file that was read last is refused.
+func (o *fileFlags) refused(err error) error {
+	var hints []string
+	if refusal, ok := errors.AsType[*keyfile.Refusal](err); ok {
+		hints = project(refusal.Details(), escape.Line)
+	}
+	return &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("%s: %w", cmp.Or(o.Name, "standard input"), err), Hints: append(hints, "nothing was changed")}
 }

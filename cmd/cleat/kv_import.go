@@ -39,8 +39,8 @@ func newImportCommand(k *kvCommand) *cobra.Command {
 
 The format is detected from the file's name and content; --format overrides it:
 
-  yaml, json   a mapping from keys to values, as export writes it; nested values need --flatten
-  toml         tables become dotted keys; arrays need --flatten
+  yaml, toml   nested values become dotted keys, unless the bucket has a key with the parent's name
+  json         an object, which may have comments; nested values need --flatten
   env          a .env file; variables are not expanded
   properties   a Java .properties file; variables are not expanded
   csv          two columns, or a header row with key, value and optionally encoding
@@ -52,7 +52,7 @@ A file that is invalid or ambiguous is refused, and nothing changes. The refusal
 resolves it. Each key is written with compare-and-swap: a key that another client changed after the preview is left
 alone and reported.`,
 		Example: `  cleat kv import CONFIG config.yaml
-  cleat kv import CONFIG values.yaml --flatten --prune 'app.>' --dry-run
+  cleat kv import CONFIG values.yaml --prune 'app.>' --dry-run
   consul kv export | cleat kv import CONFIG - --slashes-to-dots --invalid-keys rename --force`,
 		Args: cli.Args("<bucket> <file>"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
@@ -73,6 +73,9 @@ alone and reported.`,
 			if err != nil {
 				return err
 			}
+			if err := file.CheckParents(kvclient.Values(entries)); err != nil {
+				return input.refused(err)
+			}
 			if prune != "" {
 				if err := r.RequireAll(ctx, args[0], prune, "--prune"); err != nil {
 					return err
@@ -82,6 +85,11 @@ alone and reported.`,
 				delete(entries, key)
 			}
 			changes, leased := kvclient.PlanImport(entries, file.Keys, prune)
+			if problems, err := r.ExceededLimits(ctx, args[0], changes); err != nil {
+				return err
+			} else if len(problems) > 0 {
+				return &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the import exceeds a size limit"), Hints: append(firstLines(problems), "nothing was changed")}
+			}
 			if len(leased) > 0 {
 				note("--prune keeps the keys of leases, sessions and locks: " + strings.Join(firstLines(leased), ", "))
 			}
@@ -162,7 +170,7 @@ func reportImport(r *clientRun, bucket string, changes []kvclient.Change, result
 			text := err.Error()
 			if natskv.Conflict(err) {
 				text = "changed by another client after the preview"
-			} else if first == nil {
+			} else if first == nil && !errors.Is(err, kvclient.ErrNotPruned) {
 				first = kvclient.Explain(err, bucket, c.Key)
 			}
 			records[i].Error = &text

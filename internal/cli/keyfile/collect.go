@@ -13,6 +13,7 @@ type document struct {
 	line     int
 	name     string // of a ConfigMap
 	entries  []entry
+	parents  []entry // see File.parents
 	problems []Problem
 	notes    []string
 }
@@ -87,12 +88,35 @@ func (f *File) ambiguous(line int, advice, format string, args ...any) {
 	f.doc().problems = append(f.doc().problems, Problem{line, fmt.Sprintf(format, args...), advice, true})
 }
 
-// nested records that a value needs Options.Flatten, once per document.
+const flattenAdvice = "pass --flatten to store the parts of nested values as dotted keys, or quote them"
+
+// nested records that a value is a mapping or a list. If that needs Options.Flatten, it is one problem per document.
 func (f *File) nested(line int, key string) {
-	const advice = "pass --flatten to store the parts of nested values as dotted keys, or quote them"
-	if !f.o.Flatten && !slices.ContainsFunc(f.doc().problems, func(p Problem) bool { return p.Advice == advice }) {
-		f.ambiguous(line, advice, "the value of %s is a mapping or a list", key)
+	switch {
+	case f.o.Flatten:
+	case f.o.FlattenNew && (f.Format == YAML || f.Format == TOML):
+		f.doc().parents = append(f.doc().parents, entry{line: line, key: key})
+	case !slices.ContainsFunc(f.doc().problems, func(p Problem) bool { return p.Advice == flattenAdvice }):
+		f.ambiguous(line, flattenAdvice, "the value of %s is a mapping or a list", key)
 	}
+}
+
+// CheckParents returns a *Refusal if the bucket has a key with the name of a value that Options.FlattenNew flattened.
+// The author probably meant that key's value, and forgot to quote it.
+func (f *File) CheckParents(bucket Keys) error {
+	refusal, naming := new(Refusal), newFile(f.Format, f.o) // A scratch file discards the problems of invalid names.
+	for _, parent := range f.parents {
+		key, valid := naming.storedKey(parent)
+		_, explicit := f.Keys[key]
+		if _, exists := bucket[key]; valid && exists && !explicit {
+			refusal.Problems = append(refusal.Problems, Problem{Line: parent.line, Advice: flattenAdvice,
+				Text: fmt.Sprintf("the value of %s is a mapping or a list, but the bucket has a key of that name", key)})
+		}
+	}
+	if len(refusal.Problems) == 0 {
+		return nil
+	}
+	return refusal
 }
 
 // collect merges the selected documents into f.Keys. It returns a *Refusal if they have problems.
@@ -106,7 +130,9 @@ func (f *File) collect() error {
 	m := merge{File: f, overrides: overrides, origins: map[string]origin{}}
 	for _, d := range selected {
 		m.addDocument(d)
+		f.parents = append(f.parents, d.parents...)
 	}
+	f.noteDifferences(all, selected)
 	refusal := new(Refusal)
 	for _, d := range append(selected, f.doc()) {
 		refusal.Problems, f.Notes = append(refusal.Problems, d.problems...), append(f.Notes, d.notes...)

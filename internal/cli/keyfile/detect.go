@@ -20,7 +20,7 @@ func FormatOfName(name string) Format {
 	switch filepath.Ext(name) {
 	case ".yaml", ".yml":
 		return YAML
-	case ".json":
+	case ".json", ".jsonc":
 		return JSON
 	case ".toml":
 		return TOML
@@ -74,10 +74,10 @@ func detect(raw string, named Format, o Options) (*File, error) {
 	if err == nil {
 		f, err = readTree(text, docs, formatOfTree(docs, isJSON), o)
 	}
-	switch {
-	case err != nil && named == "" && assignment.MatchString(first):
+	switch notFlat := err != nil || len(f.parents) > 0; {
+	case notFlat && named == "" && assignment.MatchString(first):
 		return parseAssignments(text, o)
-	case err != nil && named == "" && !isJSON && !isYAMLKey(first) && isCSV(raw):
+	case notFlat && named == "" && !isJSON && !isYAMLKey(first) && isCSV(raw):
 		return parse(raw, CSV, o)
 	case err != nil && isJSON && docs == nil && named == "":
 		return nil, fmt.Errorf("%w; if the file is YAML, pass --format yaml", err)

@@ -74,6 +74,9 @@ type Options struct {
 	Format  Format // overrides detection
 	Flatten bool   // turn nested mappings and lists into dotted keys
 
+	// FlattenNew flattens YAML and TOML without Flatten. The caller must then call File.CheckParents.
+	FlattenNew bool
+
 	InvalidKeys   KeyPolicy
 	SlashesToDots bool
 	Document      int      // read only this document or ConfigMap, counted from 1; 0 reads all
@@ -93,6 +96,7 @@ type File struct {
 	Skipped []string // invalid keys
 
 	o       Options
+	parents []entry     // the mappings and lists that FlattenNew has flattened
 	source  []string    // the lines of a YAML file
 	docs    []*document // readers add to the last one
 	list    string      // the key of the outermost list that is being read

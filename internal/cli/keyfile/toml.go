@@ -20,7 +20,7 @@ type tomlReader struct {
 	arrays map[string]int // the number of tables so far in each array of tables
 }
 
-// readTOML reads a TOML file. Tables become dotted keys, as in TOML itself; arrays need --flatten.
+// readTOML reads a TOML file. Tables become dotted keys, as in TOML itself.
 func (f *File) readTOML(text string) error {
 	var syntax *toml.DecodeError
 	if err := toml.Unmarshal([]byte(text), new(map[string]any)); errors.As(err, &syntax) {
@@ -56,7 +56,7 @@ func (r *tomlReader) table(header *unstable.Node) (prefix string) {
 	for i, part := range parts {
 		prefix += part + "."
 		if header.Kind == unstable.ArrayTable && i == len(parts)-1 {
-			r.nested(r.line, strings.Join(parts, "."))
+			r.nested(r.line, strings.TrimSuffix(prefix, "."))
 			r.arrays[prefix]++
 		}
 		if n := r.arrays[prefix]; n > 0 {

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/tailscale/hujson"
 	"go.yaml.in/yaml/v3"
 )
 
@@ -42,11 +43,23 @@ func parseTree(text string, isJSON bool) ([]*yaml.Node, error) {
 	return docs, nil
 }
 
+// parseJSON also accepts comments and trailing commas, as .NET does. They are replaced with spaces, so lines keep their
+// numbers.
 func parseJSON(text string) (*yaml.Node, error) {
+	var lenientErr error
+	if err := json.Unmarshal([]byte(text), new(json.RawMessage)); err != nil && !strings.Contains(err.Error(), "max depth") {
+		var standard []byte
+		if standard, lenientErr = hujson.Standardize([]byte(text + "\n")); lenientErr == nil {
+			text = string(standard)
+		}
+	}
 	var syntax *json.SyntaxError
 	if err := json.Unmarshal([]byte(text), new(json.RawMessage)); errors.As(err, &syntax) {
 		at := max(0, int(syntax.Offset)-1)
-		return nil, errorAt(lineAt(text, at), "invalid JSON: %w%s", err, jsonAdvice(text[:at], text[at:]))
+		if lenientErr != nil && strings.IndexAny(text[at:], "/}]") == 0 { // The strict parser may have stopped before the real mistake.
+			return nil, errors.New(lenientPosition.ReplaceAllString(lenientErr.Error(), "$1: invalid JSON: "))
+		}
+		return nil, errorAt(lineAt(text, at), "invalid JSON: %w%s", err, jsonAdvice(text[at:]))
 	} else if err != nil {
 		return nil, err
 	}
@@ -55,14 +68,13 @@ func parseJSON(text string) (*yaml.Node, error) {
 	return jsonNode(d, &lineCounter{text: text})
 }
 
-// jsonAdvice returns a hint for common JSON syntax errors. before is the text before the offending character, and rest
-// starts at that character.
-func jsonAdvice(before, rest string) string {
+var lenientPosition = regexp.MustCompile(`^hujson: (line \d+), column \d+: `)
+
+// jsonAdvice returns a hint for common JSON syntax errors. rest starts at the offending character.
+func jsonAdvice(rest string) string {
 	switch {
-	case strings.IndexAny(rest, "}]") == 0 && strings.HasSuffix(strings.TrimSpace(before), ","):
-		return "; remove the trailing comma before it"
-	case strings.IndexAny(rest, "/#") == 0:
-		return "; JSON has no comments"
+	case strings.HasPrefix(rest, "#"):
+		return "; start a comment with //"
 	case strings.HasPrefix(rest, "'"):
 		return "; JSON strings need double quotes"
 	}

@@ -6,7 +6,9 @@ import (
 	"encoding/csv"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf16"
 
@@ -27,7 +29,18 @@ var (
 	envEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`", "\r", `\r`)
 )
 
-// envStatement quotes a value so that neither a shell nor a dotenv library expands it.
+// EscapedInEnv lists the keys whose values a .env file holds with backslash escapes. A shell needs those, but dotenv
+// libraries disagree on whether to remove them.
+func EscapedInEnv(keys Keys) (escaped []string) {
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		if s := envStatement("", string(keys[key])); strings.HasPrefix(s, `="`) && strings.Contains(s, `\`) {
+			escaped = append(escaped, key)
+		}
+	}
+	return escaped
+}
+
+// envStatement quotes a value so that a shell does not expand it.
 func envStatement(key, value string) string {
 	switch {
 	case envBare.MatchString(value):

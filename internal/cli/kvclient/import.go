@@ -111,27 +111,33 @@ type ChangeResult struct {
 	Err      error
 }
 
-// Apply writes the changes concurrently. Errors of individual keys are in the results.
+// Apply writes the puts, and then the deletes. If a put fails, it deletes nothing, because an old key may still be needed.
+// Errors of individual keys are in the results.
 func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]ChangeResult, error) {
 	b, err := c.Writable(ctx, bucket)
 	if err != nil {
 		return nil, Explain(err, bucket, "")
 	}
 	results := make([]ChangeResult, len(changes))
-	next := make(chan int)
-	var writers sync.WaitGroup
-	for range min(writersMax, len(changes)) {
-		writers.Go(func() {
-			for i := range next {
-				results[i].Revision, results[i].Err = b.apply(ctx, &changes[i])
+	slots := make(chan struct{}, writersMax)
+	for _, deletes := range []bool{false, true} {
+		failed := slices.ContainsFunc(results, func(r ChangeResult) bool { return r.Err != nil })
+		var writers sync.WaitGroup
+		for i := range changes {
+			switch {
+			case deletes != (changes[i].After == nil):
+			case failed:
+				results[i].Err = ErrNotPruned
+			default:
+				slots <- struct{}{}
+				writers.Go(func() {
+					results[i].Revision, results[i].Err = b.apply(ctx, &changes[i])
+					<-slots
+				})
 			}
-		})
+		}
+		writers.Wait()
 	}
-	for i := range changes {
-		next <- i
-	}
-	close(next)
-	writers.Wait()
 	if i := slices.IndexFunc(results, func(r ChangeResult) bool { return natskv.Unanswered(r.Err) }); i >= 0 {
 		results[i].Err = c.ExplainWrite(ctx, results[i].Err, bucket, changes[i].Key)
 	}
