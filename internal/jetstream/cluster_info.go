@@ -160,6 +160,7 @@ func (c streamCall) describe(cs *cluster.Stream) *api.StreamInfo {
 	}
 	if m := cs.Machine(); m != nil {
 		describeState(m, info)
+		info.Window = m.WindowInfo(info.TimeStamp.UnixNano())
 	}
 	info.State.Consumers = consumers
 	return info

@@ -43,27 +43,48 @@ func (b *Bucket) Retention() time.Duration {
 }
 
 // Changes calls fn, in revision order, for the revisions of the matching keys that the bucket or its retention window
-// holds. req.Changes must be set.
-func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtRequest, fn func(*api.PastEntry) error) error {
+// holds, or newest first for the last req.Last of them. req.Changes must be set.
+//
+// If the list reaches back beyond the window, so that changes may be missing, Changes returns the start of the window.
+// Otherwise it returns the zero time.
+func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtRequest, fn func(*api.PastEntry) error) (cutoff time.Time, err error) {
 	if !kv.ValidPattern(filter) {
-		return jetstream.ErrInvalidKey
+		return cutoff, jetstream.ErrInvalidKey
 	}
-	for {
+	var since time.Time
+	if req.Time != nil {
+		since = *req.Time
+	} else if req.Ago > 0 {
+		since = b.Info.TimeStamp.Add(-req.Ago)
+	}
+	for from := max(req.Changes.From, 1); ; {
 		var page api.ReadAtResponse
 		err := b.request(ctx, api.ReadAtSubject, filter, req, &page)
 		if Unsupported(err) && !Denied(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) || err == nil && page.Remaining == nil {
-			return ErrNoChanges
+			return cutoff, ErrNoChanges
 		} else if err != nil {
-			return err
+			return cutoff, err
 		}
 		for i := range page.Entries {
 			if err := fn(&page.Entries[i]); err != nil {
-				return err
+				return cutoff, err
 			}
 		}
-		if page.Remaining.From > page.Remaining.To {
-			return nil
+		backward, done := req.Last > 0, page.Remaining.From > page.Remaining.To
+		if backward {
+			if req.Last -= len(page.Entries); req.Last <= 0 {
+				from, done = page.Entries[len(page.Entries)-1].Revision, true
+			}
 		}
-		req.Changes, req.Time, req.Ago = page.Remaining, nil, 0
+		// Every forward page is checked, because the window may overtake a slow reader.
+		if (done || !backward) && from < page.OldestRevision && since.Before(page.OldestTime) {
+			cutoff = page.OldestTime
+		}
+		if done {
+			return cutoff, nil
+		}
+		if req.Changes, req.Time, req.Ago = page.Remaining, nil, 0; !backward {
+			from = page.Remaining.From
+		}
 	}
 }

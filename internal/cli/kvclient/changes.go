@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -17,19 +19,61 @@ type ChangeOptions struct {
 	Since    Moment // the first revision or time; the zero value lists all
 	Retained bool   // include the retention window, if the bucket has one
 	NoValues bool
+
+	// OnCutoff, if set, is called at the end with the start of the retention window, if earlier changes may be missing.
+	OnCutoff func(time.Time)
+}
+
+func (o *ChangeOptions) request() api.ReadAtRequest {
+	req := api.ReadAtRequest{Changes: new(api.RevisionRange), Ago: o.Since.when.Ago, NoValues: o.NoValues}
+	if o.Since.req.Revision != nil {
+		req.Changes.From = *o.Since.req.Revision
+	} else if !o.Since.when.Time.IsZero() {
+		req.Time = &o.Since.when.Time
+	}
+	return req
+}
+
+// list calls fn for the changes that the server lists for req.
+func (o *ChangeOptions) list(ctx context.Context, b *natskv.Bucket, filter string, req api.ReadAtRequest, fn func(*Entry) error) error {
+	cutoff, err := b.Changes(ctx, filter, req, func(e *api.PastEntry) error { return fn(pastEntry(b.Name, e)) })
+	if err == nil && !cutoff.IsZero() && o.OnCutoff != nil {
+		o.OnCutoff(cutoff)
+	}
+	return err
+}
+
+// scannedChangesMax is the size up to which a bucket without a window is scanned, which every server supports.
+const scannedChangesMax = 1000
+
+// LastChanges is like Changes with o.Retained, but lists only the last n revisions. It reads them all only if the server
+// cannot start at the newest.
+func (c Client) LastChanges(ctx context.Context, b *natskv.Bucket, filter string, o ChangeOptions, n int, fn func(*Entry) error) error {
+	var last []*Entry
+	keep := func(e *Entry) error {
+		last = append(last[max(0, len(last)+1-n):], e)
+		return nil
+	}
+	req, err := o.request(), natskv.ErrNoChanges
+	if req.Last = n; b.Retains() || b.Info.State.Msgs > scannedChangesMax {
+		err = o.list(ctx, b, filter, req, keep)
+		slices.Reverse(last)
+	}
+	if WindowUnreadable(err) {
+		last, o.Retained = nil, true
+		err = c.Changes(ctx, b, filter, o, keep)
+	}
+	for i := 0; err == nil && i < len(last); i++ {
+		err = fn(last[i])
+	}
+	return err
 }
 
 // Changes calls fn, in revision order, for the revisions of the keys that match filter.
 func (c Client) Changes(ctx context.Context, b *natskv.Bucket, filter string, o ChangeOptions, fn func(*Entry) error) error {
-	since := o.Since.when
-	req := api.ReadAtRequest{Changes: new(api.RevisionRange), Ago: since.Ago, NoValues: o.NoValues}
-	if o.Since.req.Revision != nil {
-		req.Changes.From = *o.Since.req.Revision
-	} else if !since.Time.IsZero() {
-		req.Time = &since.Time
-	}
+	since, req := o.Since.when, o.request()
 	if o.Retained && b.Retains() {
-		return b.Changes(ctx, filter, req, func(e *api.PastEntry) error { return fn(pastEntry(b.Name, e)) })
+		return o.list(ctx, b, filter, req, fn)
 	}
 	if since.Ago > 0 {
 		since.Time = b.Info.TimeStamp.Add(-since.Ago)
@@ -62,7 +106,7 @@ func (c Client) Get(ctx context.Context, b *natskv.Bucket, key string, revision 
 	found := newEntry(b.Name, stored)
 	if revision > 0 && stored.Revision == 0 && b.Retains() {
 		req := api.ReadAtRequest{Changes: &api.RevisionRange{From: revision, To: revision}}
-		err := b.Changes(ctx, key, req, func(e *api.PastEntry) error {
+		_, err := b.Changes(ctx, key, req, func(e *api.PastEntry) error {
 			found = pastEntry(b.Name, e)
 			return nil
 		})
