@@ -117,6 +117,11 @@ type Request struct {
 	Name, Lang, Version string
 	Protocol            int
 	Deadline            time.Time // When the connection ends if nobody has decided.
+
+	// Closed reports whether the client has disconnected, so that its password need not be hashed. It may be nil.
+	Closed func() bool
+
+	undecided error // see secretMatches
 }
 
 // bare reports whether there are no credentials at all.
@@ -175,6 +180,8 @@ type Authenticator struct {
 	keys  map[string]*entry
 	rest  *Permissions // Compiled Defaults.
 
+	hashes *hashedSecrets // shared with the listeners
+
 	listeners   map[Listener]*Authenticator
 	timeout     time.Duration
 	openAccount string // see ListenerOptions.OpenAccount
@@ -208,7 +215,7 @@ func New(opts Options) (*Authenticator, error) {
 	if err := opts.Callout.validate(); err != nil {
 		return nil, err
 	}
-	a := &Authenticator{opts: opts, users: map[string]*entry{}, keys: map[string]*entry{}}
+	a := &Authenticator{opts: opts, users: map[string]*entry{}, keys: map[string]*entry{}, hashes: new(hashedSecrets)}
 	var err error
 	if a.rest, err = Compile(opts.Callout.guard(opts.Defaults, opts.Username, GlobalAccount)); err != nil {
 		return nil, err
@@ -273,9 +280,9 @@ func (a *Authenticator) NeedsNonce() bool {
 	return len(a.keys) > 0 || a.opts.Operator != nil || a.opts.Callout != nil
 }
 
-// Authenticate judges what a connection presents. Errors are ErrViolation, and ErrLate if a callout service has not
-// decided; with them the identity says at most whose account the connection was meant for. It waits for the service
-// until r.Deadline.
+// Authenticate checks a connection's credentials. It fails with ErrViolation, or with ErrLate if it has waited until
+// r.Deadline for a callout service or for its turn to hash a password. After an error, the identity names at most the
+// account.
 func (a *Authenticator) Authenticate(r *Request) (Identity, error) {
 	a = a.For(r.Listener)
 	if !a.Required() {
@@ -287,6 +294,8 @@ func (a *Authenticator) Authenticate(r *Request) (Identity, error) {
 		id, err = a.byJWT(r)
 	} else if found, ok := a.find(r); ok {
 		id = found
+	} else if r.undecided != nil {
+		return Identity{}, r.undecided
 	} else {
 		err = ErrViolation
 	}
@@ -308,7 +317,7 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 	mapped := o.TLSMap && len(a.users) > 0 && a.keys[r.NKey] == nil
 	if mapped || a.certUsers && r.bare() {
 		// The certificate replaces the user's name, but not its password.
-		if e := a.certUser(r.TLS); e != nil && (e.secret == "" || secretMatches(e.secret, r.Pass)) {
+		if e := a.certUser(r.TLS); e != nil && (e.secret == "" || a.secretMatches(r, e.secret, r.Pass)) {
 			return a.admit(e, proof{kind: byCert, name: e.name, secret: e.secret}, r.Type)
 		}
 	}
@@ -335,7 +344,7 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 		}
 		return a.admit(e, proof{kind: byKey, name: e.name}, r.Type)
 	case o.Token != "" && r.Token != "":
-		if !secretMatches(o.Token, r.Token) {
+		if !a.secretMatches(r, o.Token, r.Token) {
 			return id, false
 		}
 		return a.single("[REDACTED]", proof{kind: byToken, secret: o.Token}), true
@@ -349,12 +358,12 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 			}
 			return a.admit(e, proof{kind: byCert, name: e.name}, r.Type)
 		}
-		if !secretMatches(e.secret, r.Pass) {
+		if !a.secretMatches(r, e.secret, r.Pass) {
 			return id, false
 		}
 		return a.admit(e, proof{kind: byPassword, name: e.name, secret: e.secret}, r.Type)
 	}
-	if o.Username == "" || !sameText(o.Username, r.User) || !secretMatches(o.Password, r.Pass) {
+	if o.Username == "" || !sameText(o.Username, r.User) || !a.secretMatches(r, o.Password, r.Pass) {
 		return id, false
 	}
 	return a.single(r.User, proof{kind: bySingle, name: r.User, secret: o.Password}), true

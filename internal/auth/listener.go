@@ -62,6 +62,7 @@ func (a *Authenticator) newListeners() error {
 		if err != nil {
 			return err
 		}
+		own.hashes = a.hashes
 		own.certUsers, own.timeout, own.openAccount = mappedElsewhere, l.Timeout, l.OpenAccount
 		if !l.ownUsers() {
 			own.mappedTypes = a.mappedTypes

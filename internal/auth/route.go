@@ -30,7 +30,7 @@ func (p *RoutePolicy) Accepts(user, password string) bool {
 	}
 	// A peer sends the password from its own cluster.authorization verbatim, even if that is a hash. So accept the
 	// configured text itself, as well as a password that matches the hash.
-	return sameText(p.User, user) && (sameText(p.Password, password) || secretMatches(p.Password, password))
+	return sameText(p.User, user) && (sameText(p.Password, password) || IsHash(p.Password) && routeHashMatches(p.Password, password))
 }
 
 // ChecksCertificate reports whether the names in a peer's certificate must be checked, in addition to its issuer.

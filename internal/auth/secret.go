@@ -9,7 +9,6 @@ import (
 	"regexp"
 
 	"github.com/nats-io/nkeys"
-	"golang.org/x/crypto/bcrypt"
 )
 
 var bcryptPattern = regexp.MustCompile(`^\$2[abxy]\$\d{2}\$`)
@@ -17,12 +16,14 @@ var bcryptPattern = regexp.MustCompile(`^\$2[abxy]\$\d{2}\$`)
 // IsHash reports whether a configured secret is a bcrypt hash.
 func IsHash(secret string) bool { return bcryptPattern.MatchString(secret) }
 
-// secretMatches compares a configured secret, which may be a hash, with a presented one.
-func secretMatches(configured, presented string) bool {
-	if IsHash(configured) {
-		return bcrypt.CompareHashAndPassword([]byte(configured), []byte(presented)) == nil
+// secretMatches compares a configured secret, which may be a hash, with one that r presents. If the login ends before a
+// hash could be compared, it sets r.undecided.
+func (a *Authenticator) secretMatches(r *Request, configured, presented string) (ok bool) {
+	if !IsHash(configured) {
+		return sameText(configured, presented)
 	}
-	return sameText(configured, presented)
+	ok, r.undecided = a.hashes.of(configured).matches(presented, r)
+	return ok
 }
 
 // sameText compares in a time that tells nothing of the texts, their lengths included.

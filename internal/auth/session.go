@@ -154,6 +154,7 @@ func (s *Session) rivals(members map[*Session]struct{}) int {
 // Reload replaces the authenticator and revalidates all sessions.
 func (all *Sessions) Reload(a *Authenticator) {
 	all.mu.Lock()
+	a.inheritHashes(all.auth)
 	all.auth = a
 	all.mu.Unlock()
 	all.revalidate(func(pool) bool { return true })

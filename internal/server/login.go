@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
 
 // authenticator returns the rules of the port on which the connection arrived.
@@ -22,6 +23,7 @@ func (c *conn) authenticate() bool {
 	r := &auth.Request{
 		User: o.User, Pass: o.Pass, Token: o.Token, NKey: o.NKey, Sig: o.Sig, JWT: o.JWT, Nonce: c.nonce, TLS: c.tlsState(),
 		Name: o.Name, Lang: o.Lang, Version: o.Version, Protocol: o.Protocol, Deadline: c.limitAuth(),
+		Closed: func() bool { return rawio.Closed(c.ticket.Socket()) },
 	}
 	o.Pass, o.Token, o.JWT = "", "", "" // The connection does not keep secrets.
 	traits := broker.Traits{

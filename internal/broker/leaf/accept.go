@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/sys/rawio"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -136,6 +137,7 @@ func (c *conn) authenticate(connect *wire.LeafConnectJSON) error {
 		User: connect.User, Pass: connect.Pass, Token: connect.Token, NKey: connect.NKey, Sig: connect.Sig, JWT: connect.JWT,
 		Nonce: c.nonce, Type: auth.LeafNode, Listener: auth.LeafListener, PeerKey: c.peerKey,
 		Conn: c.id, Name: connect.Name, Version: connect.Version, Deadline: time.Now().Add(o.Listen.AuthTimeout),
+		Closed: func() bool { return rawio.Closed(c.ticket.Socket()) },
 	}
 	if addr, err := netip.ParseAddrPort(c.raw.RemoteAddr().String()); err == nil {
 		r.Remote = addr.Addr().Unmap()

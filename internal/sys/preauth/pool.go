@@ -369,3 +369,11 @@ func (c *Replay) Read(p []byte) (int, error) {
 	c.Prefix = c.Prefix[n:]
 	return n, nil
 }
+
+// Socket returns the accepted connection, below any TLS or HTTP. It returns nil for a nil ticket.
+func (t *Ticket) Socket() net.Conn {
+	if t == nil {
+		return nil
+	}
+	return t.conn
+}
