@@ -15,13 +15,15 @@ type allocator struct {
 	l *Log
 
 	sync.Mutex
-	work    sync.Cond // there are jobs, or closed is set
-	jobs    []func() error
-	closed  bool
-	stopped chan struct{}
+	work      sync.Cond // there are jobs, or closed is set
+	jobs      []func() error
+	postponed []func() error // jobs that found the disk full
+	closed    bool
+	stopped   chan struct{}
 }
 
-// later hands a job to the allocator. A job that fails stops the log.
+// later hands a job to the allocator. A job that finds the disk full is repeated later, and any other error stops the
+// log.
 func (a *allocator) later(job func() error) {
 	a.Lock()
 	a.jobs = append(a.jobs, job)
@@ -35,9 +37,23 @@ func (a *allocator) runJobs(jobs []func() error) {
 			a.l.files.attempted() // The log has failed, so release a writer that is waiting for a segment.
 			return
 		}
-		if err := job(); err != nil {
+		if err := job(); vfs.IsNoSpaceError(err) {
+			a.Lock()
+			a.postponed = append(a.postponed, job)
+			a.Unlock()
+		} else if err != nil {
 			_ = a.l.fail(err)
 		}
+	}
+}
+
+// retryPostponed queues the jobs that found the disk full. If the log closes first, recovery does their work.
+func (a *allocator) retryPostponed() {
+	a.Lock()
+	defer a.Unlock()
+	if len(a.postponed) > 0 {
+		a.jobs, a.postponed = append(a.jobs, a.postponed...), nil
+		a.work.Signal()
 	}
 }
 
@@ -181,7 +197,7 @@ func (a *allocator) seal(s *segment, at uint32, footer []byte) {
 			return fmt.Errorf("seal %s: %w", segmentName(s.number), err)
 		}
 		if err := s.f.SyncData(); err != nil {
-			return fmt.Errorf("seal %s: %w", segmentName(s.number), err)
+			return fmt.Errorf("seal %s: %w", segmentName(s.number), notSpace(err))
 		}
 		a.l.files.Lock()
 		s.sealed = true
@@ -203,9 +219,10 @@ func (a *allocator) released(s *segment) bool {
 
 // release deletes the segments below first. A batch on disk says that they are not needed.
 func (a *allocator) release(first uint64) {
+	var left []uint64 // kept if the job is repeated
 	a.later(func() error {
-		for _, n := range a.l.files.takeBelow(first) {
-			if err := a.removeSegment(n); err != nil {
+		for left = append(left, a.l.files.takeBelow(first)...); len(left) > 0; left = left[1:] {
+			if err := a.removeSegment(left[0]); err != nil {
 				return err
 			}
 		}

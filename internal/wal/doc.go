@@ -28,6 +28,6 @@
 // batch at the very end of the log was therefore never acknowledged, and is truncated. Anything else that is missing is
 // data loss; recover.go classifies the cases.
 //
-// A failed write or fsync is not retried, because the kernel may have dropped the dirty pages. The log then refuses all
-// further updates.
+// A write that finds the disk full is repeated until there is space. After any other failed write, and after any failed
+// fsync, the log refuses all further updates, because the kernel may have dropped the dirty pages.
 package wal

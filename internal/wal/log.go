@@ -49,13 +49,16 @@ type Options struct {
 	Stepped bool
 }
 
+// CacheBytes is the default of Options.CacheBytes.
+const CacheBytes = 64 << 20
+
 func (o *Options) setDefaults() {
 	if o.SegmentBytes == 0 {
 		o.SegmentBytes = 16 << 20
 	}
 	o.SegmentBytes = max(o.SegmentBytes, segmentBytesMin) / sectorSize * sectorSize
 	if o.CacheBytes == 0 {
-		o.CacheBytes = 64 << 20
+		o.CacheBytes = CacheBytes
 	}
 	if o.BatchBytes == 0 {
 		o.BatchBytes = 4 << 20
@@ -81,6 +84,8 @@ type Log struct {
 	w         writer
 	reclaimer reclaimer
 	scrubber  scrubber
+
+	writeBlocked atomic.Bool // the last write of a batch found the disk full
 
 	batches   atomic.Uint64 // see Batches
 	batchSize batchSize
@@ -346,15 +351,16 @@ func (l *Log) Findings() []Finding { return l.findings }
 
 // NoSpace reports whether the disk had no room for the next segment. The log still takes updates, up to
 // the end of the segment that it has; the owner should refuse new work and let logs be compacted. Once
-// that segment is full, updates wait until there is room.
+// that segment is full, updates wait until there is room. On a copy-on-write file system they may wait immediately.
 func (l *Log) NoSpace() bool {
 	l.files.Lock()
 	defer l.files.Unlock()
-	return l.files.noRoom != nil
+	return l.files.noRoom != nil || l.writeBlocked.Load()
 }
 
 // LookForSpace tries again to create the next segment if the disk was full. An idle log does not retry by itself.
 func (l *Log) LookForSpace() {
+	l.allocator.retryPostponed()
 	l.files.Lock()
 	defer l.files.Unlock()
 	if l.files.noRoom != nil {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math/rand/v2"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -87,7 +88,9 @@ func (b *ballast) write(path string) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(make([]byte, ballastPiece))
+	data := make([]byte, ballastPiece)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // Zeros take no space on a file system that compresses.
+	_, err = f.Write(data)
 	if err == nil {
 		err = f.Sync()
 	}

@@ -15,9 +15,16 @@ import (
 )
 
 // A flush on a full disk is retried a few times a second, and completes soon after space is freed.
-func TestFlushBacksOffOnFullDisk(t *testing.T) { synctest.Test(t, testFlushBacksOffOnFullDisk) }
+func TestFlushBacksOffOnFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { testFlushOnFullDisk(t, "create", ".sst") })
+}
 
-func testFlushBacksOffOnFullDisk(t *testing.T) {
+// On a copy-on-write file system, a table may fit although the append to the manifest does not.
+func TestManifestWaitsOnFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { testFlushOnFullDisk(t, "write", "MANIFEST") })
+}
+
+func testFlushOnFullDisk(t *testing.T, kind, file string) {
 	fs := simfs.New(1, simfs.Strict)
 	s, err := lsm.OpenStore(fs, "db", lsm.WithCache(1<<20), lsm.WithMemTable(1<<20), lsm.WithReport(func(string) {}))
 	if err != nil {
@@ -32,7 +39,7 @@ func testFlushBacksOffOnFullDisk(t *testing.T) {
 	start := time.Now()
 	fs.SetHook(func(op simfs.Op) error {
 		// A busy loop would stop the fake clock, so the number of attempts also ends the outage.
-		if op.Kind == "create" && strings.HasSuffix(op.Path, ".sst") && time.Since(start) < fullFor && attempts.Add(1) <= attemptsMax {
+		if op.Kind == kind && strings.Contains(op.Path, file) && time.Since(start) < fullFor && attempts.Add(1) <= attemptsMax {
 			return syscall.ENOSPC
 		}
 		return nil

@@ -61,8 +61,7 @@ type endingFS struct {
 }
 
 // vital reports whether the database ends when a file cannot be written.
-func (fs endingFS) vital(name string) bool {
-	base := fs.PathBase(name)
+func vital(base string) bool {
 	return strings.HasPrefix(base, "MANIFEST-") || strings.HasPrefix(base, "marker.")
 }
 
@@ -74,8 +73,8 @@ func (fs endingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File
 	f, err := fs.FS.Create(name, category)
 	switch {
 	case err == nil:
-		return endingFile{f, fs.end, fs.vital(name)}, nil
-	case fs.vital(name):
+		return endingFile{f, fs.end, vital(fs.PathBase(name))}, nil
+	case vital(fs.PathBase(name)):
 		fs.end.because(err)
 		return fs.end.create(name, category)
 	}

@@ -43,6 +43,7 @@ type database struct {
 	damaged atomic.Pointer[string]
 	end     *ending
 	retries retries
+	running atomic.Bool // see spaceWaitFS
 	bulk    *bulkSpans
 
 	mu struct {
@@ -60,6 +61,12 @@ type options struct {
 	fatal         func(error)
 	report        func(string)
 }
+
+// The defaults of WithCache and WithMemTable.
+const (
+	CacheBytes    = 160 << 20
+	MemTableBytes = 32 << 20
+)
 
 // Option changes how a store works.
 type Option func(*options)
@@ -83,7 +90,7 @@ const format = pebble.FormatValueSeparation
 
 func (d *database) options(o options) *pebble.Options {
 	opts := &pebble.Options{
-		FS:                          endingFS{backoffFS{bufferedFS{namesFirst{d.fs}}, &d.retries}, d.end},
+		FS:                          endingFS{backoffFS{bufferedFS{namesFirst{spaceWaitFS{d.fs, &d.running}}}, &d.retries}, d.end},
 		Cache:                       d.cache,
 		DisableWAL:                  true, // The Raft log is the redo log.
 		FormatMajorVersion:          format,
@@ -121,8 +128,8 @@ func (d *database) options(o options) *pebble.Options {
 // engine: what a crash left of an InstallSnapshot or a Drop.
 func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 	o := options{
-		cacheBytes:    160 << 20, // Memtables, two of them while one is flushed, take their part of it.
-		memTableBytes: 32 << 20,
+		cacheBytes:    CacheBytes, // Memtables, two of them while one is flushed, take their part of it.
+		memTableBytes: MemTableBytes,
 		fatal:         func(err error) { slog.Error("Storage database failed", "dir", dir, "error", err) },
 		report:        func(text string) { slog.Error("Storage background operation failed", "dir", dir, "error", text) },
 	}
@@ -148,6 +155,7 @@ func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 	if err := errors.Join(d.clean(), d.end.reason()); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
+	d.running.Store(true)
 	return s, nil
 }
 
@@ -542,6 +550,7 @@ func (s *Store) Names() ([]string, error) {
 
 // Close implements storage.Store. What was committed since the last flush is left to the Raft log.
 func (s *Store) Close() error {
+	s.db.running.Store(false)
 	return s.db.explain(s.db.Close())
 }
 
