@@ -6,6 +6,8 @@ import (
 	"os"
 	"runtime"
 
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
 	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor/console"
@@ -32,6 +34,7 @@ func serve(f *config.Flags, c *config.Config) error {
 			log.Info("Running on a single CPU with asynchronous fsync")
 		}
 	}
+	deriveMemoryLimit(memlimit.FromCgroup, log.Logger)
 	defer boundMemory()()
 	o := node.Options{
 		Flags: f, Config: c, Signals: signals,

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/cluster/placer"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/sys/loop"
@@ -170,7 +171,7 @@ func (c *Cluster) openFiles(id host.Identity) (err error) {
 	o := c.opts
 	c.Log, err = wal.Open(wal.Options{
 		FS: o.FS, Dir: filepath.Join(o.Dir, host.WALDir), ServerID: id.Server, ClusterID: id.Cluster, OnError: c.dirWatch.LogFailed,
-		Existing: !c.Identity().Blank(), CheckSynced: c.dirWatch.CheckSynced,
+		Existing: !c.Identity().Blank(), CheckSynced: c.dirWatch.CheckSynced, CacheBytes: quota.ReadHeap().CacheBytes(wal.CacheBytes, 8),
 	})
 	if err != nil {
 		return fmt.Errorf("open the log: %w", err)

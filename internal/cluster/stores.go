@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -114,7 +115,9 @@ func (st *stores) replicas(kind storeKind, more ...string) (all []storedReplica,
 }
 
 func (st *stores) openRocks() (storage.Store, error) {
-	return lsm.OpenStore(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.RocksDir), lsm.WithReport(st.host.Warn), lsm.WithFatal(st.host.DiskFailed))
+	heap := quota.ReadHeap()
+	return lsm.OpenStore(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.RocksDir), lsm.WithReport(st.host.Warn), lsm.WithFatal(st.host.DiskFailed),
+		lsm.WithCache(heap.CacheBytes(lsm.CacheBytes, 20)), lsm.WithMemTable(uint64(heap.CacheBytes(lsm.MemTableBytes, 4))))
 }
 
 // onlyInRocks reports whether the database has the only replica of a stream. Then a person has to see what can be saved.

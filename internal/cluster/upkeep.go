@@ -24,7 +24,9 @@ type upkeep struct {
 
 func newUpkeep(c *Cluster) *upkeep {
 	o := &c.opts
-	return &upkeep{c: c, room: quota.NewLedger(quota.Options{FS: o.FS, Dir: o.Dir, Stores: usage{c}, Limits: o.Allowance, Logger: o.Logger})}
+	return &upkeep{c: c, room: quota.NewLedger(quota.Options{
+		FS: o.FS, Dir: o.Dir, Stores: usage{c}, Limits: o.Allowance, Heap: quota.ReadHeap, Logger: o.Logger,
+	})}
 }
 
 // usage adapts this server's log and engines to quota.Stores.
@@ -108,6 +110,9 @@ func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (rese
 		reserved = int64(p.Len()) + m.Growth(p)
 		r.Reserve(reserved) // Reserve before charging, because a recount may overwrite the charge at any moment.
 		fits = u.room.Admit(s.Config().Storage, reserved)
+		if fits && s.Config().Storage == api.MemoryStorage {
+			fits = u.room.AdmitHeap(reserved) || p.EachMessage(m.Renews)
+		}
 	} else {
 		fits = !u.room.Bars(s.Config().Storage) || g.othersHaveSpace(r)
 	}

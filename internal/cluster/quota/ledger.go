@@ -40,6 +40,7 @@ type Options struct {
 	Dir    string
 	Stores Stores
 	Limits func() (memory, file int64) // limits on stored bytes, negative for none; may be nil
+	Heap   func() Heap                 // measures the process; may be nil
 	Logger *slog.Logger
 }
 
@@ -49,6 +50,7 @@ type Ledger struct {
 	limits   *budget
 	reached  atomic.Bool // a limit was reached at the last count
 	counting sync.Mutex  // serializes CountHeld
+	heap     heapBudget
 
 	disk    balance
 	appends balance     // see appendCredit
@@ -63,6 +65,7 @@ type Ledger struct {
 // NewLedger returns a ledger that admits every write until the first call of Count.
 func NewLedger(o Options) *Ledger {
 	l := &Ledger{opts: o, limits: newBudget(), low: make(chan struct{}, 1)}
+	l.heap.left.Store(unlimited)
 	l.disk.Store(unlimited)
 	l.appends.Store(unlimited)
 	return l
@@ -119,6 +122,7 @@ func (l *Ledger) Count(now time.Time, thorough bool) error {
 	if thorough || l.reached.Load() || l.limits.Drawn() {
 		l.CountHeld()
 	}
+	l.countHeap()
 	return l.countDisk(now, thorough)
 }
 

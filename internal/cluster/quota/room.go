@@ -1,7 +1,8 @@
-// Package quota decides whether there is space for a write. Three limits apply:
+// Package quota decides whether there is space for a write. Four limits apply:
 //
 //	the quota of an account    an Account  charged by the proposing server and by the leader
 //	max_mem and max_file       the Ledger  charged by the leader
+//	the process's memory limit the Ledger  charged by the leader, if max_mem is not set
 //	the free space of the disk the Ledger  charged by the leader
 //
 // Each limit is a balance that writes reduce, and that a periodic measurement of the actual usage (a "count") corrects.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -167,5 +168,5 @@ func (s *Service) WatchStats() WatchStats {
 }
 
 func newBudget(bytes int64) *changelog.Budget {
-	return changelog.NewBudget(cmp.Or(bytes, changelog.DefaultBytes))
+	return changelog.NewBudget(cmp.Or(bytes, quota.ReadHeap().CacheBytes(changelog.DefaultBytes, 8)))
 }
