@@ -30,6 +30,7 @@ func TestRemovalsPrecedeLaterMessages(t *testing.T) {
 		c, feed := consumer.New(r, spec, nil, 0), consumer.NewRemovalFeed(w.s.Removals(), &spec)
 		for range 2 { // The second turn has nothing to report.
 			c.Run(turn)
+			feed.Collect()
 			feed.Report(c, turn)
 		}
 	})

@@ -1,0 +1,168 @@
+package stream
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/invariant"
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/memory"
+)
+
+// largeWorld is a bucket whose engine counts the keys and messages that each log entry visits.
+type largeWorld struct {
+	storage.Engine
+	t      *testing.T
+	s      *Stream
+	now    time.Duration
+	config api.StreamConfig
+	meter  meter
+}
+
+type meteredTx struct {
+	storage.Tx
+	meter *meter
+}
+
+func (w *largeWorld) Begin() storage.Tx {
+	tx := w.Engine.Begin()
+	w.meter = meter{Reader: tx}
+	return meteredTx{tx, &w.meter}
+}
+
+func (t meteredTx) Load(seq uint64) (storage.Message, error) { return t.meter.Load(seq) }
+
+func (t meteredTx) Remove(seq uint64) (bool, error) {
+	t.meter.visit(1)
+	return t.Tx.Remove(seq)
+}
+
+func (t meteredTx) Subjects(filters []string, after string, fn func(string, storage.SubjectState) bool) {
+	t.meter.Subjects(filters, after, fn)
+}
+
+const largeKeys = 10_000
+
+// newLargeWorld returns a bucket in which each of largeKeys keys has a full history.
+func newLargeWorld(t *testing.T, history int64, block string) *largeWorld {
+	w := &largeWorld{Engine: memory.New(), t: t, now: time.Hour}
+	w.config = api.StreamConfig{Name: "KV_B", MaxMsgsPerSubject: history, MaxMsgSize: -1, AllowMsgTTL: true}
+	w.open()
+	w.configure()
+	var puts [][]byte
+	for i := range largeKeys * history {
+		puts = append(puts, AppendPublish(nil, fmt.Sprint("k.", i%largeKeys), []byte(block), nil))
+	}
+	for entry := range slices.Chunk(puts, 1000) {
+		w.apply(entry...)
+	}
+	return w
+}
+
+func (w *largeWorld) open() {
+	var err error
+	w.s, err = Open(w, replica.Entry{Index: 1, Term: 1})
+	must(w.t, err)
+}
+
+// apply fails the test if the entry visits as many records as there are keys.
+func (w *largeWorld) apply(commands ...[]byte) *Result {
+	w.t.Helper()
+	results, err := w.s.Apply(replica.Entry{Index: w.Applied().Index + 1, Term: 1}, int64(w.now), commands)
+	if must(w.t, err); w.meter.visits >= largeKeys {
+		w.t.Fatalf("one log entry visited %d records", w.meter.visits)
+	}
+	return results[0].(*Result)
+}
+
+func (w *largeWorld) configure() {
+	w.t.Helper()
+	w.apply(EncodeConfigure(&Configure{Config: w.config, Revision: w.s.ConfigRevision() + 1, Stepwise: true}))
+}
+
+func TestLowerHistoryTakesSteps(t *testing.T) {
+	w := newLargeWorld(t, 3, "")
+	w.config.Description = "an update that leaves the history alone"
+	if w.configure(); w.meter.visits > 0 {
+		t.Errorf("an unrelated update visited %d records", w.meter.visits)
+	}
+	w.config.MaxMsgsPerSubject = 1
+	for w.configure(); w.apply(EncodeExpireSome(999)).Purged == 999; {
+		w.open()
+		if _, due := w.s.NextDeadline(); !due {
+			t.Fatal("a restart forgot the remaining keys")
+		}
+	}
+	if _, due := w.s.NextDeadline(); due || w.State().Msgs != largeKeys || w.State().FirstSeq != 2*largeKeys+1 {
+		t.Errorf("more is due: %v; %v", due, w.s)
+	}
+}
+
+func TestLargePurgesTakeSteps(t *testing.T) {
+	for p, left := range map[Purge]uint64{{Keep: 7}: 7, {Filter: "k.*", Keep: 7}: 7, {Filter: "k.*", Seq: 11, Most: 250}: largeKeys - 10} {
+		w := newLargeWorld(t, 1, "")
+		for rest := &p; rest != nil; {
+			rest = w.apply(EncodePurge(rest)).Rest
+		}
+		if st := w.State(); st.Msgs != left || st.FirstSeq != largeKeys-left+1 {
+			t.Errorf("%+v left %v", p, w.s)
+		}
+	}
+}
+
+func TestPermanentKeysAreNotSearchedAgain(t *testing.T) {
+	w := newLargeWorld(t, 0, "")
+	w.config.MaxAge = time.Hour
+	w.configure()
+	for i := range 50 {
+		w.apply(AppendPublish(nil, fmt.Sprint("k.", i), []byte(header.Line+"Nats-TTL: never\r\n\r\n"), nil))
+	}
+	if w.meter.visits > 2 {
+		t.Errorf("a put visited %d records", w.meter.visits)
+	}
+}
+
+func TestRangeSkipsExpiryBacklog(t *testing.T) {
+	w := newLargeWorld(t, 1, "")
+	w.now += time.Minute
+	w.config.MaxAge = time.Second
+	w.configure()
+	w.apply(AppendPublish(nil, "k.fresh", nil, nil))
+	for more := true; more; {
+		more = w.apply(EncodeExpireSome(3000)).Purged == 3000
+		var keys []string
+		_, _, err := w.s.Range(KeyRange{ExaminedMax: 2 * largeKeys}, func(m *storage.Message) bool {
+			keys = append(keys, m.Subject)
+			return true
+		})
+		if must(t, err); !slices.Equal(keys, []string{"k.fresh"}) || more != (w.s.ExpiryBacklog() != nil) {
+			t.Fatalf("%d keys are listed in %v", len(keys), w.s)
+		}
+	}
+}
+
+func TestLongViewViolatesInvariant(t *testing.T) {
+	w := newLargeWorld(t, 4, "")
+	defer func() {
+		if p := recover(); (p != nil) != invariant.Enabled {
+			t.Errorf("panic: %v", p)
+		}
+	}()
+	must(t, w.s.View(func(r storage.Reader) { r.Count([]string{"*.x"}, 2, false) }))
+}
+
+func TestOlderStrictBucketStartsTracking(t *testing.T) {
+	w := newWorld(t)
+	if w.configure(`{"name":"KV_B","metadata":{"cleat.resume":"strict"}}`); !w.s.NeedsTracking() {
+		t.Fatal("a configuration of an older format started the tracking")
+	}
+	w.apply(AppendPublish(nil, "a.1", nil, nil), []byte{byte(KindTrackVanished)})
+	if w.restart(); w.s.NeedsTracking() || w.s.vanished.Load().Highest(nil) != 1 {
+		t.Errorf("vanished: %v", w.s.vanished.Load())
+	}
+}
