@@ -43,6 +43,7 @@ type clusterRun struct {
 func (k *clusterCommand) run(do func(ctx context.Context, r *clusterRun, args []string) error) func(*cobra.Command, []string) error {
 	return k.client.run(func(ctx context.Context, r *clientRun, args []string) error {
 		r.Tolerate(monitor.CheckSubject)
+		r.Conn.Movable = false // The operator may be examining a server that is cut off.
 		return do(ctx, &clusterRun{r, clusterview.Client{Client: r.Client}}, args)
 	})
 }

@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
-	"os/signal"
 	"strconv"
 	"strings"
 	"time"
@@ -14,7 +12,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
 // addDebounceFlag adds --debounce to `kv watch` or `kv export`. with names the flag that --debounce requires, for the
@@ -33,27 +30,29 @@ func checkDebounce(cmd *cobra.Command, d time.Duration, with string, enabled boo
 	return nil
 }
 
-// execOnChange runs a shell command after each burst of changes. A stop signal lets a running command finish.
-func execOnChange(ctx context.Context, f *kvclient.Follower, line string) error {
-	ctx, stop := signal.NotifyContext(ctx, child.StopSignals...)
-	defer stop()
-	return interrupted(ctx, f.OnChange(ctx, func(revision uint64) {
-		defer context.AfterFunc(ctx, stop)() // A second SIGTERM ends this process.
-		cmd := child.Shell(line)
-		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-		cmd.Env = append(cmd.Environ(), "CLEAT_BUCKET="+f.Bucket, "CLEAT_REVISION="+strconv.FormatUint(revision, 10))
-		if err := cmd.Run(); err != nil && ctx.Err() == nil {
-			note(fmt.Sprintf("the command failed, and runs again after the next change: %v", err))
-		}
-	}))
+// execOnChange runs a shell command after each burst of changes.
+func execOnChange(ctx context.Context, f *kvclient.Follower, h hook) error {
+	return h.during(ctx, func(ctx context.Context, trigger func(...string)) error {
+		return f.OnChange(ctx, func(revision uint64) {
+			trigger("CLEAT_BUCKET="+f.Bucket, "CLEAT_REVISION="+strconv.FormatUint(revision, 10))
+		})
+	})
 }
 
-// exportOnChange exports the keys to a file, and rewrites the file whenever they change.
+// exportOnChange exports the keys to a file, and rewrites the file whenever they change. command may be empty.
 func exportOnChange(ctx context.Context, f *kvclient.Follower, format keyfile.Format, file string) error {
-	ctx, stop := signal.NotifyContext(ctx, child.StopSignals...)
-	defer stop()
+	return hook{retry: true}.during(ctx, func(ctx context.Context, trigger func(...string)) error {
+		return keepExported(ctx, f, format, file, func(revision uint64) {
+			trigger("CLEAT_BUCKET="+f.Bucket, "CLEAT_REVISION="+strconv.FormatUint(revision, 10), "CLEAT_FILE="+file)
+		})
+	})
+}
+
+// keepExported calls replaced after each replacement of the file. The first export always counts, because an earlier
+// process may have ended before it could act on the file.
+func keepExported(ctx context.Context, f *kvclient.Follower, format keyfile.Format, file string, replaced func(revision uint64)) error {
 	first := true
-	return interrupted(ctx, f.OnSnapshot(ctx, func(keys keyfile.Keys, _ uint64) error {
+	return f.OnSnapshot(ctx, func(keys keyfile.Keys, revision uint64) error {
 		data, omitted, err := marshalKeys(keys, format)
 		if err != nil {
 			return err
@@ -67,6 +66,7 @@ func exportOnChange(ctx context.Context, f *kvclient.Follower, format keyfile.Fo
 		if len(omitted) > 0 {
 			note("warning: the export omits keys whose names or values the file format cannot represent: " + strings.Join(firstLines(omitted), ", "))
 		}
+		replaced(revision)
 		return nil
-	}))
+	})
 }

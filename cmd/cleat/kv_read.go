@@ -107,6 +107,7 @@ func (k *kvCommand) watchCommand() *cobra.Command {
 	var deletes bool
 	var revision uint64
 	var command string
+	var retry bool
 	var debounce time.Duration
 	cmd := &cobra.Command{
 		Use:   "watch <bucket> [key]",
@@ -126,7 +127,7 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 			}
 			if command != "" {
 				return execOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: key, Debounce: debounce,
-					SkipInitial: updates, SkipDeletes: !deletes, Notify: note}, command)
+					SkipInitial: updates, SkipDeletes: !deletes, Notify: note}, hook{command, retry})
 			}
 			return r.watch(ctx, args[0], key, kvclient.WatchOptions{History: history, UpdatesOnly: updates, SkipDeletes: !deletes, From: revision})
 		}),
@@ -136,9 +137,12 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 	cmd.Flags().BoolVar(&updates, "updates", false, "only show values written from now on")
 	cmd.Flags().Uint64Var(&revision, "revision", 0, "start from this `REVISION`")
 	cmd.Flags().StringVar(&command, "exec", "", "run this shell `COMMAND` after changes, instead of showing them")
+	cmd.Flags().BoolVar(&retry, "retry", false, "with --exec, retry a failed run with backoff")
 	addDebounceFlag(cmd, &debounce, "--exec")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch execs := cmd.Flags().Changed("exec"); {
+		case retry && !execs:
+			return cli.Usagef("--retry requires --exec")
 		case execs && strings.TrimSpace(command) == "":
 			return cli.Usagef("--exec needs a command")
 		case execs && (history || revision > 0 || k.format != cli.Table):

@@ -83,7 +83,7 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 		}
 		return nil, connectError(err, s.URL, settings.URL != "")
 	}
-	js, err := newJetStream(s.Conn.Conn, settings, o, log)
+	js, err := newJetStream(s.Conn, settings, o, log)
 	if err != nil {
 		s.Conn.Close()
 		return nil, err
@@ -173,18 +173,20 @@ func connectError(err error, target string, asked bool) error {
 	return e
 }
 
-func newJetStream(nc *nats.Conn, s Settings, o *Options, log io.Writer) (jetstream.JetStream, error) {
-	opts := []jetstream.JetStreamOpt{jetstream.WithDefaultTimeout(o.Timeout)}
-	if o.Trace {
-		opts = append(opts, jetstream.WithClientTrace(&jetstream.ClientTrace{
-			RequestSent: func(subject string, payload []byte) {
+func newJetStream(conn *Conn, s Settings, o *Options, log io.Writer) (jetstream.JetStream, error) {
+	trace := &jetstream.ClientTrace{
+		RequestSent: func(subject string, payload []byte) {
+			if o.Trace {
 				fmt.Fprintf(log, ">>> %s\n%s\n\n", oneLine(subject), oneLine(string(payload)))
-			},
-			ResponseReceived: func(subject string, payload []byte, _ nats.Header) {
+			}
+		},
+		ResponseReceived: func(subject string, payload []byte, h nats.Header) {
+			if conn.NoteReply(h); o.Trace {
 				fmt.Fprintf(log, "<<< %s: %s\n\n", oneLine(subject), oneLine(string(payload)))
-			},
-		}))
+			}
+		},
 	}
+	nc, opts := conn.Conn, []jetstream.JetStreamOpt{jetstream.WithDefaultTimeout(o.Timeout), jetstream.WithClientTrace(trace)}
 	switch {
 	case s.JSDomain != "":
 		return jetstream.NewWithDomain(nc, s.JSDomain, opts...)

@@ -50,11 +50,26 @@ func (a API) Timeout() time.Duration { return a.Options().DefaultTimeout }
 // Request sends an API request and decodes the reply. subject is relative to the prefix. A body other than a []byte is
 // encoded as JSON. body and reply may be nil.
 func (a API) Request(ctx context.Context, subject string, body, reply any) error {
-	m, err := a.send(ctx, subject, body, a.exchange)
-	if err != nil {
-		return err
-	}
-	return DecodeReply(m.Data, reply)
+	return a.call(ctx, subject, body, reply, a.exchange)
+}
+
+// RequestWithHeader is Request with message headers.
+func (a API) RequestWithHeader(ctx context.Context, subject string, h nats.Header, body, reply any) error {
+	return a.call(ctx, subject, body, reply, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
+		return a.conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: a.Prefix() + subject, Header: h, Data: body})
+	})
+}
+
+// call is send for a request with a JSON reply, which it decodes. It leaves a server that is cut off; see reroute.
+func (a API) call(ctx context.Context, subject string, body, reply any, exchange func(context.Context, string, []byte) (*nats.Msg, error)) error {
+	_, err := reroute(ctx, a, effectOf(subject), func() (*nats.Msg, error) {
+		m, err := a.send(ctx, subject, body, exchange)
+		if err != nil {
+			return nil, err
+		}
+		return m, DecodeReply(m.Data, reply)
+	})
+	return err
 }
 
 // send encodes a request, bounds it by the timeout, traces it, and has exchange obtain its reply.

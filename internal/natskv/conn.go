@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -42,6 +43,8 @@ type Conn struct {
 	Movable bool // Failover may reconnect it
 
 	apiPrefix string
+	served    atomic.Bool // a request has had a result other than an outage; see reroute
+	cutOff    atomic.Bool // the last API reply came from a server without the majority
 
 	mu struct {
 		sync.Mutex

@@ -22,7 +22,7 @@ func (a API) PublishMsg(ctx context.Context, m *nats.Msg, opts ...jetstream.Publ
 func (a API) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
 	ctx, cancel := a.conn.Await(ctx, SharedInbox, "STREAM.INFO."+name)
 	defer cancel()
-	s, err := a.JetStream.Stream(ctx, name)
+	s, err := reroute(ctx, a, reads, func() (jetstream.Stream, error) { return a.JetStream.Stream(ctx, name) })
 	if err != nil {
 		return nil, err
 	}
@@ -32,7 +32,7 @@ func (a API) Stream(ctx context.Context, name string) (jetstream.Stream, error) 
 func (a API) UpdateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
 	ctx, cancel := a.conn.Await(ctx, SharedInbox, "STREAM.UPDATE."+cfg.Name)
 	defer cancel()
-	s, err := a.JetStream.UpdateStream(ctx, cfg)
+	s, err := reroute(ctx, a, changes, func() (jetstream.Stream, error) { return a.JetStream.UpdateStream(ctx, cfg) })
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func (a API) KeyValue(ctx context.Context, bucket string) (jetstream.KeyValue, e
 	stream := kv.StreamName(bucket)
 	ctx, cancel := a.conn.Await(ctx, SharedInbox, "STREAM.INFO."+stream)
 	defer cancel()
-	b, err := a.JetStream.KeyValue(ctx, bucket)
+	b, err := reroute(ctx, a, reads, func() (jetstream.KeyValue, error) { return a.JetStream.KeyValue(ctx, bucket) })
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func (a API) CreateKeyValue(ctx context.Context, cfg jetstream.KeyValueConfig) (
 	stream := kv.StreamName(cfg.Bucket)
 	ctx, cancel := a.conn.Await(ctx, SharedInbox, "INFO", "STREAM.CREATE."+stream, "STREAM.INFO."+stream, "STREAM.UPDATE."+stream)
 	defer cancel()
-	b, err := a.JetStream.CreateKeyValue(ctx, cfg)
+	b, err := reroute(ctx, a, changes, func() (jetstream.KeyValue, error) { return a.JetStream.CreateKeyValue(ctx, cfg) })
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,8 @@ func (a API) CreateKeyValue(ctx context.Context, cfg jetstream.KeyValueConfig) (
 func (a API) DeleteKeyValue(ctx context.Context, bucket string) error {
 	ctx, cancel := a.conn.Await(ctx, SharedInbox, "STREAM.DELETE."+kv.StreamName(bucket))
 	defer cancel()
-	return a.JetStream.DeleteKeyValue(ctx, bucket)
+	_, err := reroute(ctx, a, changes, func() (any, error) { return nil, a.JetStream.DeleteKeyValue(ctx, bucket) })
+	return err
 }
 
 type awaitingStream struct {

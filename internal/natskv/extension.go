@@ -25,7 +25,7 @@ const probePause = 250 * time.Millisecond
 // immediately and without any effect. If the probe gets no reply but a later stream info request does, the server is
 // not cleat, and the error wraps nats.ErrNoResponders.
 func (a API) Extension(ctx context.Context, subject, stream string, request, reply any) error {
-	m, err := a.send(ctx, subject, request, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
+	return a.call(ctx, subject, request, reply, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
 		m, err := a.requestWithProbes(ctx, subject, stream, body)
 		if Classify(err) == ClassNoResponder && a.Request(ctx, "STREAM.INFO."+stream, nil, nil) == nil {
 			// The server may have started between the two requests.
@@ -35,10 +35,6 @@ func (a API) Extension(ctx context.Context, subject, stream string, request, rep
 		}
 		return m, err
 	})
-	if err != nil {
-		return err
-	}
-	return DecodeReply(m.Data, reply)
 }
 
 func (a API) requestWithProbes(parent context.Context, subject, stream string, body []byte) (*nats.Msg, error) {

@@ -11,7 +11,7 @@ import (
 )
 
 // This file has the failover policy. Long-running work starts with Persist, renews with Attempts, and watches with
-// repeat. All three use Failover to leave a server that cannot serve them.
+// repeat. All three use Failover to leave a server that cannot serve them. So does reroute, for single requests.
 
 const pingTimeout = 500 * time.Millisecond
 
@@ -22,7 +22,8 @@ const pingTimeout = 500 * time.Millisecond
 // Failover stays with a server that answers a ping, unless the caller sets persistent because the errors keep
 // recurring.
 func (c *Conn) Failover(err error, persistent bool) bool {
-	if !c.Movable || !c.IsConnected() || len(c.Servers()) < 2 {
+	// A single address of a cluster may be that of a load balancer.
+	if !c.Movable || !c.IsConnected() || len(c.Servers()) < 2 && c.ConnectedClusterName() == "" {
 		return false
 	}
 	switch server := c.ConnectedServerId(); {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync"
@@ -36,6 +37,13 @@ func newPartitionableCluster(t *testing.T, config string) leaseCluster {
 	}
 	time.Sleep(time.Second)
 	return c
+}
+
+// timeout replaces the timeouts of nats.go, whose pooled timers cannot pass from one synctest bubble to the next.
+func (c leaseCluster) timeout(d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(c.t.Context(), d)
+	c.t.Cleanup(cancel)
+	return ctx
 }
 
 func TestCutOffServerDismissesRequesters(t *testing.T) {
@@ -75,7 +83,7 @@ func TestCutOffServerDismissesRequesters(t *testing.T) {
 					}
 					all.Go(func() {
 						time.Sleep(delay)
-						_, err := nc.RequestMsg(&nats.Msg{Subject: test.subject, Header: test.header}, 6*time.Second)
+						_, err := nc.RequestMsgWithContext(c.timeout(6*time.Second), &nats.Msg{Subject: test.subject, Header: test.header})
 						// During the first seconds, a request may be forwarded to an unreachable server.
 						if forwarded := strings.Contains(test.subject, "ON3") && delay < 5*time.Second; err != nil && err != nats.ErrNoResponders && !forwarded {
 							t.Errorf("%s after %s got no reply: %v", test.name, delay, err)
@@ -114,10 +122,10 @@ func (c leaseCluster) resubscribe(i int, inbox string) (*nats.Conn, *nats.Subscr
 // expectNext compares a watcher's next message: a consumer sequence and a value, a status, or "" for none.
 func (c leaseCluster) expectNext(sub *nats.Subscription, want string) {
 	c.t.Helper()
-	m, err := sub.NextMsg(8 * time.Second)
+	m, err := sub.NextMsgWithContext(c.timeout(8 * time.Second))
 	for err == nil && strings.HasPrefix(m.Reply, "$JS.FC.") {
 		c.check(m.Respond(nil))
-		m, err = sub.NextMsg(8 * time.Second)
+		m, err = sub.NextMsgWithContext(c.timeout(8 * time.Second))
 	}
 	got := ""
 	if err == nil {
@@ -143,7 +151,7 @@ func TestReturningWatcherIsDismissedAgain(t *testing.T) {
 			for cut := time.Now(); time.Since(cut) < 70*time.Second; nc, sub = c.resubscribe(1, sub.Subject) {
 				opened := time.Now()
 				for nc.IsConnected() && time.Since(opened) < time.Minute {
-					if _, err := sub.NextMsg(time.Second); err == nil && time.Since(cut) > 2*time.Second {
+					if _, err := sub.NextMsgWithContext(c.timeout(time.Second)); err == nil && time.Since(cut) > 2*time.Second {
 						t.Fatalf("%s: a heartbeat %s into the partition", bucket, time.Since(cut))
 					}
 				}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Client makes the requests that commands and shell completion share. It never prints or prompts.
@@ -35,16 +34,22 @@ func (c Client) Request(ctx context.Context, subject string, body, into any) err
 // BucketNames lists the buckets, sorted by name.
 func (c Client) BucketNames(ctx context.Context) ([]string, error) {
 	var names []string
-	ctx, cancel := c.Conn.Await(ctx, natskv.SharedInbox, "STREAM.NAMES")
-	defer cancel()
-	lister := c.JS.StreamNames(ctx)
-	for stream := range lister.Name() {
-		if name, ok := kv.BucketName(stream); ok {
-			names = append(names, name)
+	for offset := 0; ; {
+		var page struct {
+			Total   int      `json:"total"`
+			Streams []string `json:"streams"`
+		}
+		err := c.Request(ctx, "STREAM.NAMES", map[string]int{"offset": offset}, &page)
+		for _, stream := range page.Streams {
+			if name, ok := kv.BucketName(stream); ok {
+				names = append(names, name)
+			}
+		}
+		if offset += len(page.Streams); offset >= page.Total || len(page.Streams) == 0 {
+			slices.Sort(names)
+			return names, err
 		}
 	}
-	slices.Sort(names)
-	return names, lister.Err()
 }
 
 // KeysWithPrefix returns up to limit keys that start with prefix, sorted. The server filters by the complete

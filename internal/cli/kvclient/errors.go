@@ -75,11 +75,13 @@ func Explain(err error, bucket, key string) error {
 var kindHints = map[*natskv.Kind][]string{
 	natskv.ErrForeignOrigin: {"write to the origin instead: use --js-domain DOMAIN or another --context"},
 	natskv.ErrAtomicDenied:  {"the first transaction by a user who may edit the bucket enables them for all users"},
-	lock.ErrMirror:          {"use the origin bucket, with --js-domain DOMAIN if it is in another domain"},
-	lock.ErrKeyInUse:        {"delete it, or choose another name for the lock"},
-	lock.ErrSlow:            {"use a longer --ttl"},
-	lock.ErrExpired:         {"a longer --ttl survives longer outages"},
-	lock.ErrWriteRefused:    {"without a lease, each renewal is a write, so it must fit the bucket's limits and the account's storage quota"},
+	natskv.ErrCutOff: {"the request had no effect, and no server with the majority was found: list all servers in --server",
+		"if most servers are down, start them; to see which: cleat cluster status"},
+	lock.ErrMirror:       {"use the origin bucket, with --js-domain DOMAIN if it is in another domain"},
+	lock.ErrKeyInUse:     {"delete it, or choose another name for the lock"},
+	lock.ErrSlow:         {"use a longer --ttl"},
+	lock.ErrExpired:      {"a longer --ttl survives longer outages"},
+	lock.ErrWriteRefused: {"without a lease, each renewal is a write, so it must fit the bucket's limits and the account's storage quota"},
 }
 
 // The server returns error 10002 for a full storage quota, and also when an account has too many message ids or too large

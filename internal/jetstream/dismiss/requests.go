@@ -87,22 +87,21 @@ func (s *Service) Refuses(m *broker.Msg, cs *cluster.Stream) bool {
 		b = bucketOf(cs)
 	}
 	now := time.Now()
-	if !o.affects(bucket{}, now) {
-		m.Client.NoteRequest(s.clock.Load()) // The stream may be about to lose its leader.
+	if o.since(b).IsZero() {
+		if !o.affects(bucket{}, now) {
+			m.Client.NoteRequest(s.clock.Load()) // The stream may be about to lose its leader.
+		}
+		return false
 	}
-	if o.since(b).IsZero() || m.Client.Dismissible() == nil {
+	if m.Client.Dismissible() == nil || !s.opts.Cluster.Isolated() { // The outage may have ended since the last check.
 		return false
 	}
 	k := kindOf(m.Client, m.Subject, m.Data)
-	if k == diagnostic || !s.opts.Cluster.Isolated() { // The outage may have ended since the last check.
+	if k == diagnostic {
 		return false
 	}
 	s.noteUnserved(m.Client, b, k, m.Reply)
-	if !o.affects(b, now) {
-		m.Client.NoteRequest(s.clock.Load())
-		return false
-	}
-	if s.moves(m.Client, k, m.Reply) || k == inspection && !s.opts.KeepRequesters() || s.closing(m.Client) {
+	if o.affects(b, now) && (s.moves(m.Client, k, m.Reply) || k == inspection && !s.opts.KeepRequesters()) || s.urgent(o, m.Client, now) {
 		return true
 	}
 	m.Client.NoteRequest(s.clock.Load())
@@ -134,11 +133,13 @@ func (s *Service) moves(c *broker.Client, k kind, reply string) bool {
 	return k == watching || k == operation && !s.opts.KeepRequesters() && c.HasOnlyInboxes(reply)
 }
 
-// closing reports whether a connection is only kept until its waiting requests are answered.
-func (s *Service) closing(c *broker.Client) bool {
+// urgent reports whether a client's requests must not postpone the end of its connection: it is due already, or the
+// client must reach another server before its session expires.
+func (s *Service) urgent(o *outage, c *broker.Client, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.due[c]
+	r := s.clients[c]
+	return s.due[c] || r != nil && len(r.sessions) > 0 && now.Sub(o.began) >= 2*checkEvery
 }
 
 // Isolated reports whether this server reached no majority at the last check. s may be nil.
