@@ -13,16 +13,18 @@ TEST_JOBS   ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) + 1 )))
 LONG_TESTS  := ^Test(Chaos(Damage|TwoStatesLost|GarbageTails?|Links|Outsiders|Partition|Rebirth|RollingReplacement|Rest|Scale|ScaleThenKill|SnapshotResume|Workers)|LinearizableMix|IsolatedServersOneOutcome)$$
 # Simulations that take too long for "make test". "make sim SUITE=long" runs them.
 LONG_SIMS   := ^Test(FailedSeeds|Strandings|EncryptedWALCrashEveryWrite)$$
+# The packages whose goroutines share state.
+RACE        ?= ./cleatkv ./embedded $(addprefix ./internal/,auth broker/... cluster/forward cluster/peer httpapi jetstream/... natskv/... node server tenant)
 export LONG_SIMS CYCLES MIB KEYS BUCKETS SHORT
 
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.
-check test test-full lint race fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
+check test test-full lint race cores platforms fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
 # With the server's other build settings, these share its compiled dependencies.
-check test test-full lint: export GOFLAGS += -trimpath
-check test test-full lint: export CGO_ENABLED := 0
+check test test-full lint cores platforms: export GOFLAGS += -trimpath
+check test test-full lint cores platforms: export CGO_ENABLED := 0
 
 .DEFAULT_GOAL := build
-.PHONY: help build run console deps check test test-full lint race fuzz compat upgrade chaos sim bench pgo release
+.PHONY: help build run console deps check test test-full lint race cores platforms fuzz compat upgrade chaos sim bench pgo release
 
 help: ## List the commands.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-9s %s\n", $$1, $$2 }' Makefile
@@ -55,8 +57,15 @@ lint: ## Formatting and static analysis.
 	go run $(GOLANGCI) run
 	cd bench && go run $(GOLANGCI) run .
 
-race: ## All Go tests under the race detector.
-	go run ./test/run -race -timeout 40m ./...
+race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
+	CGO_ENABLED=1 go run ./test/run -race -trimpath -short -vet=off -timeout 40m $(RACE)
+
+cores: build ## Clusters whose servers have eight processors, and so several shards for each account.
+	GOMAXPROCS=8 CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p 1 -parallel 4 -count=1 -short -vet=off -tags invariants \
+		-run 'TestOnThreeServers|TestProduction' ./compat ./test/production
+
+platforms: ## Test the release tool, and compile cleat for every released platform.
+	cd release && go test . && go run . -compile
 
 fuzz: ## Each fuzz test for FUZZTIME.
 	scripts/fuzz.sh $(FUZZTIME)

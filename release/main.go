@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -38,8 +39,15 @@ func main() {
 	out := flag.String("out", "../dist", "directory of the results")
 	version := flag.String("version", "", "version; that of the tag of this commit by default")
 	only := flag.String("only", "", "make what is for these platforms alone, such as linux-amd64,darwin-arm64")
+	compileOnly := flag.Bool("compile", false, "only check that every platform compiles")
 	flag.Parse()
-	if err := run(*source, *out, *version, *only); err != nil {
+	var err error
+	if *compileOnly {
+		err = compile(*source)
+	} else {
+		err = run(*source, *out, *version, *only)
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "release:", err)
 		os.Exit(1)
 	}
@@ -132,8 +140,22 @@ func (r *release) build(p platform) error {
 	for _, v := range []string{"tag=v" + r.version, "commit=" + r.commit, "date=" + r.date.Format(time.RFC3339)} {
 		flags += " -X github.com/cleatkv/cleat/internal/config." + v
 	}
-	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags", flags, "-o", r.binary(p), "./cmd/cleat")
-	cmd.Dir, cmd.Stdout, cmd.Stderr = r.source, os.Stdout, os.Stderr
+	return p.build(r.source, "-ldflags", flags, "-o", r.binary(p))
+}
+
+func compile(source string) error {
+	for _, p := range platforms {
+		fmt.Println("compile", p)
+		if err := p.build(source, "-ldflags", "-s -w", "-o", os.DevNull); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p platform) build(source string, flags ...string) error {
+	cmd := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-buildvcs=false"}, flags, []string{"./cmd/cleat"})...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = source, os.Stdout, os.Stderr
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS="+p.os, "GOARCH="+p.arch)
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("build for %s: %w", p, err)
