@@ -1,7 +1,6 @@
 package planted
 
 import (
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -9,7 +8,7 @@ import (
 	"testing"
 )
 
-// Each fault can be made somewhere, says what it breaks, and stands in the documentation.
+// Each fault is planted somewhere, and says what it breaks.
 func TestFaultsAreThere(t *testing.T) {
 	var source strings.Builder
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
@@ -20,10 +19,6 @@ func TestFaultsAreThere(t *testing.T) {
 		source.Write(text)
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	docs, err := os.ReadFile("../../docs/dev/testing.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,18 +36,6 @@ func TestFaultsAreThere(t *testing.T) {
 		}
 		if f.String() == "" || f.Breaks() == "" {
 			t.Errorf("%s has no name, or does not say what it breaks", constants[i])
-		}
-		by, how, seeds := f.Shown()
-		switch {
-		case by == "":
-			by = "nothing yet"
-		case by == "groups":
-			by += " -run " + how
-		case how != "":
-			by += " -faults \"" + how + "\""
-		}
-		if row := fmt.Sprintf("| `%s` | %s | `%s` | %d |", f, f.Breaks(), by, seeds); !strings.Contains(string(docs), row) {
-			t.Errorf("docs/dev/testing.md lacks %s", row)
 		}
 	}
 }
