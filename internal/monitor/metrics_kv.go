@@ -59,11 +59,20 @@ func (o operations) collectWatches(ch chan<- prometheus.Metric) {
 // collectBucketAge emits what accumulates in a bucket over time: delete markers and retained revisions.
 func collectBucketAge(out emit, s *StreamDetail, labels []string) {
 	gauge := func(name, help string, value float64) { out(name, help, value, bucketLabels, labels) }
-	if c := s.KeyCounts; c != nil {
+	var c *api.KeyCounts
+	if s.keyCounts != nil {
+		c = s.keyCounts()
+	}
+	if c != nil {
 		gauge("kv_bucket_live_keys", "Keys of the bucket that have a value", float64(c.Live))
 		gauge("kv_bucket_markers", "Deleted keys of the bucket that still have a marker", float64(c.Markers))
 	}
 	w := s.Window
+	var shortened float64
+	if w != nil && w.Shortened {
+		shortened = 1
+	}
+	gauge("kv_bucket_retention_shortened", "1 if the size bound keeps the retention window below its configured length", shortened)
 	if w == nil {
 		return
 	}
@@ -73,11 +82,6 @@ func collectBucketAge(out emit, s *StreamDetail, labels []string) {
 	}
 	gauge("kv_bucket_retention_seconds", "Configured length of the retention window", w.Length.Seconds())
 	gauge("kv_bucket_retention_reach_seconds", "How far back the bucket can be read", w.Reach.Seconds())
-	var shortened float64
-	if w.Shortened {
-		shortened = 1
-	}
-	gauge("kv_bucket_retention_shortened", "1 if the size bound keeps the retention window below its configured length", shortened)
 }
 
 // watchers counts the consumers that follow keys for a client: those that nobody acknowledges to and

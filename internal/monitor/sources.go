@@ -173,6 +173,8 @@ type Stream struct {
 	NumFollowed int
 	// Digest reads all that the replica holds; it is called only when somebody asks.
 	Digest func() ReplicaDigest
+	// KeyCounts is called only for the metrics, because the first call starts to count a bucket's keys.
+	KeyCounts func() *api.KeyCounts
 }
 
 // LostStream is a stream that nobody can serve, and where its replicas are.

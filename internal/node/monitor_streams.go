@@ -160,11 +160,12 @@ func (f streamStats) Streams() []monitor.Stream {
 			Cluster: f.streams.Cluster(s),
 		}
 		info.State.Consumers = f.streams.NumConsumers(s)
-		info.Window, info.KeyCounts = m.WindowInfo(s.LogTime()), s.KeyCounts()
+		info.Window = m.WindowInfo(s.LogTime())
 		f.streams.DescribeCopies(s, &info)
 		out = append(out, monitor.Stream{
 			NumFollowed: f.streams.NumFollowed(s), Followed: func() []api.ConsumerInfo { return f.streams.Followed(s) },
 			Account: s.Account(), Info: info, Leader: s.IsLeader(), RaftGroup: info.Cluster.RaftGroup,
+			KeyCounts:    s.KeyCounts,
 			NumConsumers: info.State.Consumers,
 			Consumers:    func() []api.ConsumerInfo { return f.streams.Consumers(s) },
 			Digest:       func() monitor.ReplicaDigest { return replicaDigest(s.Digest()) },

@@ -35,6 +35,10 @@ const (
 	compactBytesMax     = 4 << 20 // a retention window copies what is removed
 )
 
+// compactedChangesKept is the least time for which watchers can still replay the changes of a bucket that compacts itself.
+// Older ones are dropped, so that compacted keys do not stay in memory until the change log's budget is used up.
+const compactedChangesKept = 3 * time.Minute
+
 // compactAge returns the age at which a compaction removes markers, or 0 if it removes nothing.
 func (set *settings) compactAge(mode CompactMode) (time.Duration, *api.Error) {
 	switch {
@@ -132,6 +136,9 @@ func (a *apply) applyCompact(body []byte, r *Result) error {
 	var age time.Duration
 	if age, r.Err = a.set.compactAge(mode); age == 0 {
 		return nil
+	}
+	if log := a.s.observers.changes.log.Load(); log != nil && mode == CompactBySetting {
+		log.DropBefore(a.stamp - int64(max(age, compactedChangesKept)))
 	}
 	defer a.logRemovals()()
 	bytes := a.tx.State().Bytes
