@@ -20,7 +20,7 @@ import (
 )
 
 func newExportCommand(k *kvCommand) *cobra.Command {
-	var file string
+	var file, command string
 	var watch bool
 	var chosen keyfile.Format
 	var at kvclient.Moment
@@ -34,9 +34,12 @@ The format is that of --format or -o, or the one that the name of --file implies
 and CSV can hold binary values.
 
 With --watch it keeps the file current until it is interrupted. Each update is an atomic rename and contains whole
-transactions only. During an outage the file keeps its last content.`,
+transactions only. During an outage the file keeps its last content.
+
+With --exec it also runs a shell command at the start and after each replacement of the file. A failed run is retried
+with backoff. The command gets CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
 		Example: `  cleat kv export CONFIG > config.yaml
-  cleat kv export CONFIG 'app.>' --file app.json --watch`,
+  cleat kv export CONFIG 'app.>' --file app.json --watch --exec 'systemctl reload app'`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -47,7 +50,7 @@ transactions only. During an outage the file keeps its last content.`,
 			r.warnOfHiddenKeys(ctx, args[0], patternOf(args))
 			if watch {
 				return exportOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: patternOf(args),
-					Debounce: debounce, Notify: note}, format, file)
+					Debounce: debounce, Notify: note}, format, file, command)
 			}
 			entries, _, err := entriesAt(ctx, r, args[0], patternOf(args), &at)
 			if err != nil {
@@ -66,10 +69,16 @@ transactions only. During an outage the file keeps its last content.`,
 	cmd.Flags().Var(&chosen, "format", "the format: "+strings.Join(keyfile.WritableFormats(), ", "))
 	register(cmd, "format", cobra.FixedCompletions(keyfile.WritableFormats(), cobra.ShellCompDirectiveNoFileComp))
 	cmd.Flags().BoolVar(&watch, "watch", false, "keep the file current until interrupted")
+	cmd.Flags().StringVar(&command, "exec", "", "with --watch, run this shell `COMMAND` after each replacement of the file")
 	addDebounceFlag(cmd, &debounce, "--watch")
 	addAtFlag(cmd, &at, "watch")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		if watch && file == "" {
+		switch execs := cmd.Flags().Changed("exec"); {
+		case execs && !watch:
+			return cli.Usagef("--exec requires --watch")
+		case execs && strings.TrimSpace(command) == "":
+			return cli.Usagef("--exec needs a command")
+		case watch && file == "":
 			return cli.Usagef("--watch requires --file")
 		}
 		return checkDebounce(cmd, debounce, "--watch", watch)

@@ -40,8 +40,8 @@ func execOnChange(ctx context.Context, f *kvclient.Follower, h hook) error {
 }
 
 // exportOnChange exports the keys to a file, and rewrites the file whenever they change. command may be empty.
-func exportOnChange(ctx context.Context, f *kvclient.Follower, format keyfile.Format, file string) error {
-	return hook{retry: true}.during(ctx, func(ctx context.Context, trigger func(...string)) error {
+func exportOnChange(ctx context.Context, f *kvclient.Follower, format keyfile.Format, file, command string) error {
+	return hook{line: command, retry: true}.during(ctx, func(ctx context.Context, trigger func(...string)) error {
 		return keepExported(ctx, f, format, file, func(revision uint64) {
 			trigger("CLEAT_BUCKET="+f.Bucket, "CLEAT_REVISION="+strconv.FormatUint(revision, 10), "CLEAT_FILE="+file)
 		})

@@ -1,0 +1,39 @@
+//go:build unix
+
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// failsOnce is the start of a shell command whose first run fails.
+const failsOnce = "test -e tried || { touch tried; exit 1; }; "
+
+func TestExportExec(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	s.put("app.a", "first")
+	args := []string{"kv", "export", "B", "app.>", "--watch", "--file", "app.json", "--debounce", "0s", "--exec"}
+	s.start("out", append(args, failsOnce+`cat "$CLEAT_FILE"`)...)
+	s.await("out", "runs again in 1s")
+	s.await("out", "first")
+	s.put("app.a", "first")
+	s.put("app.a", "second")
+	s.await("out", "second")
+	if strings.Count(s.file("out"), "first") != 1 {
+		t.Errorf("the command ran although the file was not replaced:\n%s", s.file("out"))
+	}
+
+	// An earlier process may have ended between replacing the file and running the command.
+	s.start("restarted", append(args, `echo "reloaded $CLEAT_BUCKET"`)...)
+	s.await("restarted", "reloaded B")
+}
+
+func TestWatchExecRetry(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	s.put("a", "0")
+	s.start("out", "kv", "watch", "B", "--retry", "--exec", failsOnce+`echo "run $CLEAT_REVISION"`)
+	s.await("out", "run 1\n")
+}
