@@ -36,6 +36,7 @@ backup            | -tags backup -run TestBackup                                
 locks             | -tags leases -run TestLocks                                             | eight cleat lock contenders for five minutes; holders are killed and paused, leaders are killed
 locks-mixed       | -tags leases -run TestLocks -released $PWD/bin/cleat-released           | the same with kills only, and half of the contenders from the release that make upgrade built
 cut-off           | -tags leases -run TestCutOff                                            | Go and JavaScript watchers and members on a server that is isolated; then all servers stop
+failover          | -tags leases -run TestFailover -parallel 6                              | the manual's programs while servers are killed, frozen, cut off, or have no quorum; needs HAProxy
 discovery         | -tags leases -run TestDiscovery                                         | Go, JavaScript and Python members are killed, after a rolling restart; needs nats-py
 linearizable      | -run TestLinearizableWith|TestStaleReads -kills $cycles -ops 100000     | faults on three servers, with a linearizability check
 linearizable-mix  | -run TestLinearizableMix -kills $cycles                                 | the same with five servers, every engine and every bucket operation

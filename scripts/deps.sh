@@ -36,6 +36,7 @@ for tool in curl openssl; do
   command -v "$tool" >/dev/null || debian "$tool" "the test of the guide will fail" "$tool"
 done
 [ -e /usr/include/nats/nats.h ] || debian "the NATS library for C" "its tests will be skipped" libnats-dev gcc libc6-dev
+command -v haproxy >/dev/null || debian HAProxy "make chaos SUITE=failover will fail" haproxy
 # Only promtool is unpacked, because installing the package would start a Prometheus server.
 if ! command -v promtool >/dev/null; then
   if [ "${CI:-}" = true ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
