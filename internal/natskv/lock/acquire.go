@@ -128,6 +128,8 @@ func (c *contender) wait(ctx context.Context) error {
 		wake, failover := c.turnAt(), c.js.Attempt()
 		free := !c.occupied() && !time.Now().Before(wake)
 		switch expired := c.Wait != Forever && time.Since(c.start) >= c.Wait; {
+		case ctx.Err() != nil && announced && !free:
+			return ErrHeld.Errorf("%s is %s: %w", c.name(), c.holder(), ctx.Err())
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case expired && failure != nil:

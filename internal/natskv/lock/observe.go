@@ -51,6 +51,8 @@ func Observe(ctx context.Context, js natskv.API, bucket, key string, notify func
 		case e := <-s.changes:
 			s.see(e)
 		case <-expires:
+		case err := <-s.denied:
+			return err
 		case <-closed:
 			return nats.ErrConnectionClosed
 		case <-ctx.Done():

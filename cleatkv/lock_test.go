@@ -1,0 +1,133 @@
+package cleatkv_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/cleatkv"
+)
+
+func TestManyLocksOnOneConnection(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	const locks, contenders = 20, 3
+	var group sync.WaitGroup
+	for i := range locks {
+		var holders, token atomic.Int64
+		for range contenders {
+			group.Go(func() {
+				lock := must(r.b.Lock(r.ctx, fmt.Sprint("lock", i), cleatkv.TTL(30*time.Second)))
+				if own := int64(lock.Token()); holders.Add(1) != 1 || token.Swap(own) >= own {
+					t.Errorf("lock %d has two holders, or token %d is not the highest", i, own)
+				}
+				check(r.b.Update(lock.Context(), putting("data"), lock.Fence()))
+				holders.Add(-1)
+				check(lock.Unlock())
+			})
+		}
+	}
+	group.Wait()
+	if n := r.nc.NumSubscriptions(); n != 1 {
+		t.Errorf("%d subscriptions are left", n)
+	}
+}
+
+func TestFenceRejectsAFormerHolder(t *testing.T) {
+	for name, maxAge := range map[string]time.Duration{"leased": 0, "rewritten": 4 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, "", jetstream.KeyValueConfig{TTL: maxAge})
+			waiting, cancel := context.WithCancel(r.ctx)
+			lock := must(r.b.Lock(waiting, "lock"))
+			cancel()
+			r.until("the holder rewrites its key", func() bool {
+				return maxAge == 0 || must(r.kv.Get(r.ctx, "lock")).Revision() > lock.Token()
+			})
+			check(r.b.Update(lock.Context(), putting("early"), lock.Fence()))
+			r.is(r.b.Update(r.ctx, func(tx *cleatkv.Tx) error {
+				check(r.kv.Delete(r.ctx, "lock"))
+				return putting("late")(tx)
+			}, lock.Fence()), cleatkv.ErrLost)
+			<-lock.Context().Done()
+			r.is(context.Cause(lock.Context()), cleatkv.ErrLost)
+			if r.is(lock.Unlock(), cleatkv.ErrLost); r.get("late") != "" {
+				t.Error("the late write was stored")
+			}
+		})
+	}
+}
+
+func TestContextsEndBeforeTheLease(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	const ttl = 4 * time.Second
+	lock, lease := must(r.b.Lock(r.ctx, "lock", cleatkv.TTL(ttl))), must(r.b.Grant(r.ctx, ttl))
+	check(r.b.Update(r.ctx, func(tx *cleatkv.Tx) error { tx.Put("leased", []byte("v"), lease.Attach()); return nil }))
+	time.Sleep(ttl)
+	check(errors.Join(lock.Context().Err(), lease.Context().Err()))
+	r.disconnect()
+	for key, ctx := range map[string]context.Context{"lock": lock.Context(), "leased": lease.Context()} {
+		r.until(key+" expires", func() bool { return r.get(key) == "" })
+		select {
+		case <-ctx.Done():
+		default:
+			t.Errorf("the context of %s outlived its lease", key)
+		}
+	}
+	r.link.down.Store(false)
+	r.is(lock.Unlock(), cleatkv.ErrLost)
+	r.is(lease.Revoke(), cleatkv.ErrLost)
+}
+
+func TestWaiterOutwaitsTheHolderOfAnEarlierHistory(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	holder := must(r.b.Lock(r.ctx, "lock", cleatkv.TTL(5*time.Second)))
+	other := &rig{T: t, link: new(link)}
+	js := r.connect(nats.SetCustomDialer(other.link), nats.MaxReconnects(-1), nats.ReconnectWait(10*time.Millisecond))
+	other.nc = js.Conn()
+	next := make(chan *cleatkv.Lock)
+	go func() { next <- must(must(cleatkv.Open(r.ctx, js, "B")).Lock(r.ctx, "lock")) }()
+	r.until("the waiter has queued", func() bool { return errorOf(r.kv.History(r.ctx, "lock._cleat.queue")) == nil })
+	r.disconnect()
+	other.disconnect()
+	r.recreate()
+	other.link.down.Store(false)
+	successor := <-next
+	if holder.Context().Err() == nil {
+		t.Error("the lock has two holders")
+	}
+	r.link.down.Store(false)
+	r.is(holder.Unlock(), cleatkv.ErrLost)
+	check(successor.Unlock())
+}
+
+func TestRegistrationIsRepeated(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{Metadata: map[string]string{"cleat.ephemeral": "m"}})
+	first := must(r.b.Register(r.ctx, "m", []byte("first"), cleatkv.TTL(2*time.Second)))
+	for i, lose := range []func(){
+		func() { check(r.kv.Delete(r.ctx, "m")) },
+		func() {
+			r.disconnect()
+			r.until("the key expires", func() bool { return r.get("m") == "" && errors.Is(first.Err(), cleatkv.ErrUnavailable) })
+			r.link.down.Store(false)
+		},
+		func() {
+			second := must(r.b.Register(r.ctx, "m", []byte("second")))
+			r.until("the first yields", func() bool { return errors.Is(first.Err(), cleatkv.ErrConflict) && r.get("m") == "second" })
+			check(second.Close())
+		},
+		r.recreate,
+		func() { r.put("m", "overwritten") },
+	} {
+		lose()
+		r.until(fmt.Sprint("the key is back after loss ", i), func() bool { return r.get("m") == "first" && first.Err() == nil })
+	}
+	if check(first.Close()); r.get("m") != "" {
+		t.Error("the key outlived its registration")
+	}
+}

@@ -1,0 +1,79 @@
+package cleatkv
+
+import (
+	"fmt"
+	"time"
+)
+
+const defaultTTL = 10 * time.Second
+
+// OpenOption is an option of [Open]: [SwitchServers].
+type OpenOption interface {
+	option
+	forOpen()
+}
+
+// HoldOption is an option of a lock, an election or a registration: [TTL].
+type HoldOption interface {
+	option
+	forHold()
+}
+
+// PutOption is an option of a write in a transaction: [TTL] or [Lease.Attach].
+type PutOption interface {
+	option
+	forPut()
+}
+
+// UpdateOption is an option of [Bucket.Update]: [Lock.Fence] or [Message].
+type UpdateOption interface {
+	option
+	forUpdate()
+}
+
+// TTL is how long a written key lives, or how long a lock or a registration outlives its last renewal (10 s by
+// default). It is at least one second. A TTL on a key needs a bucket with a LimitMarkerTTL.
+type TTL time.Duration
+
+func (t TTL) apply(s *settings) { s.ttl, s.hasTTL = time.Duration(t), true }
+func (TTL) forHold()            {}
+func (TTL) forPut()             {}
+
+// SwitchServers lets the bucket reconnect the connection when its server answers pings but cannot reach the cluster.
+// Without it, the server closes the connection after about five seconds, which a lock with the default TTL may not
+// survive. A reconnect fails the application's pending requests, and its core NATS subscriptions can miss messages.
+func SwitchServers() OpenOption { return optionFunc(func(s *settings) { s.movable = true }) }
+
+// Message is stored with each write of a transaction. The history of an audited bucket shows it as the reason.
+func Message(text string) UpdateOption { return optionFunc(func(s *settings) { s.message = text }) }
+
+type option interface{ apply(*settings) }
+
+type optionFunc func(*settings)
+
+func (f optionFunc) apply(s *settings) { f(s) }
+func (optionFunc) forOpen()            {}
+func (optionFunc) forPut()             {}
+func (optionFunc) forUpdate()          {}
+
+type settings struct {
+	ttl             time.Duration
+	hasTTL, movable bool
+	lease, message  string
+	fences          []*Lock
+}
+
+func settingsOf[O option](options []O) settings {
+	s := settings{ttl: defaultTTL}
+	for _, o := range options {
+		o.apply(&s)
+	}
+	return s
+}
+
+func checkTTL(ttl time.Duration) error {
+	if ttl < time.Second {
+		return fmt.Errorf("invalid TTL %s: use at least one second", ttl)
+	}
+	return nil
+}

@@ -1,0 +1,134 @@
+package cleatkv
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// Tx is one run of the function that [Bucket.Update] calls. It is valid only during that call, and on one goroutine.
+//
+// If a method fails, the transaction fails, even if the function ignores the error. The exception is a key that is not
+// found.
+type Tx struct {
+	ctx     context.Context
+	bucket  *Bucket
+	message string
+	reads   map[string]*natskv.Entry
+	writes  []natskv.Op
+	written map[string]int // by key, the index in writes
+	err     error
+}
+
+// Get returns the value of a key, or [ErrNotFound]. It sees the transaction's own writes. The transaction commits only
+// if the key has not changed since, which includes that an absent key is still absent.
+func (tx *Tx) Get(key string) ([]byte, error) {
+	if i, ok := tx.written[key]; ok {
+		if op := &tx.writes[i]; op.Operation == kv.Put {
+			return bytes.Clone(op.Value), nil
+		}
+	} else if e, err := tx.read(key); err != nil {
+		return nil, err
+	} else if e.Exists() {
+		return bytes.Clone(e.Value), nil
+	}
+	return nil, failed("get "+key, jetstream.ErrKeyNotFound)
+}
+
+// Put sets the value of a key.
+func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
+	op, s := natskv.Op{Key: key, Value: bytes.Clone(value), Header: nats.Header{}}, settingsOf(options)
+	if s.hasTTL {
+		tx.note("put "+key, checkTTL(s.ttl))
+		op.Header.Set(jetstream.MsgTTLHeader, s.ttl.String())
+	}
+	if s.lease != "" {
+		op.Header.Set(api.HeaderLease, s.lease)
+	}
+	tx.write(op)
+}
+
+// Delete deletes a key.
+func (tx *Tx) Delete(key string) {
+	tx.write(natskv.Op{Key: key, Operation: kv.Delete, Header: nats.Header{}})
+}
+
+// Add adds to a counter, and returns its new value. A counter is a decimal integer, and an absent key counts as 0. As
+// with every write, a [TTL] starts again.
+func (tx *Tx) Add(key string, delta int64, options ...PutOption) (int64, error) {
+	var n int64
+	if value, err := tx.Get(key); err == nil {
+		if n, err = strconv.ParseInt(string(bytes.TrimSpace(value)), 10, 64); err != nil {
+			tx.note("add to "+key, errors.New("the value is not a 64-bit integer"))
+		}
+	}
+	if (n+delta < n) != (delta < 0) {
+		tx.note("add to "+key, errors.New("the counter would overflow"))
+	}
+	if tx.Put(key, strconv.AppendInt(nil, n+delta, 10), options...); tx.err != nil {
+		return 0, tx.err
+	}
+	return n + delta, nil
+}
+
+// note records the transaction's first error.
+func (tx *Tx) note(action string, err error) { tx.err = cmp.Or(tx.err, failed(action, err)) }
+
+func (tx *Tx) read(key string) (*natskv.Entry, error) {
+	if tx.note("get", checkKey(key)); tx.err == nil && tx.reads[key] == nil {
+		e, err := tx.bucket.last(tx.ctx, key)
+		if tx.note("get "+key, err); err == nil {
+			tx.reads[key] = e
+		}
+	}
+	return tx.reads[key], tx.err
+}
+
+func (tx *Tx) write(op natskv.Op) {
+	if tx.written == nil {
+		panic("cleatkv: a Tx was written to outside its Update")
+	}
+	tx.note("write", checkKey(op.Key))
+	if tx.message != "" {
+		op.Header.Set(api.HeaderMessage, tx.message)
+	}
+	if i, ok := tx.written[op.Key]; ok {
+		tx.writes[i] = op
+	} else {
+		tx.written[op.Key], tx.writes = len(tx.writes), append(tx.writes, op)
+	}
+}
+
+// finish ends the use of tx, and returns its writes with a condition for every key that it has read.
+func (tx *Tx) finish() []natskv.Op {
+	var checks []natskv.Op
+	for _, key := range slices.Sorted(maps.Keys(tx.reads)) {
+		revision := &tx.reads[key].Revision
+		if i, ok := tx.written[key]; ok {
+			tx.writes[i].Revision = revision
+		} else {
+			checks = append(checks, natskv.Op{Key: key, CheckOnly: true, Revision: revision})
+		}
+	}
+	tx.written = nil
+	return append(checks, tx.writes...)
+}
+
+func checkKey(key string) error {
+	if !kv.ValidKey(key) {
+		return fmt.Errorf("%w: %q", jetstream.ErrInvalidKey, key)
+	}
+	return nil
+}

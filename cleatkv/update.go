@@ -1,0 +1,144 @@
+package cleatkv
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/sys/loop"
+)
+
+// The longest pause after a conflict doubles from backoffMin to backoffMax. The actual pause is random.
+const backoffMin, backoffMax = 2 * time.Millisecond, 250 * time.Millisecond
+
+var (
+	errChanged      = &natskv.Kind{Class: natskv.ClassConflict, Text: "a key changed after it was read"}
+	errReconnecting = &natskv.Kind{Class: natskv.ClassUnavailable, Text: "the connection is down"}
+)
+
+// Update runs fn and commits its writes atomically, if no key that it has read has changed. Otherwise it runs fn
+// again, until ctx ends. So fn must have no other effects, and must tolerate values that were read at different times:
+// the results of such a run are discarded. If fn returns an error, Update writes nothing and returns that error.
+//
+// Update never repeats a commit that got no reply; it returns [ErrUnknownOutcome]. To make it safe to call again, have fn
+// create a key with an id of the operation, and do nothing if that key exists.
+//
+// A transaction has up to 1,000 writes and 16 MiB. One without writes is a consistent read, and needs no permission to
+// write. On a mirror, Update reads and writes the origin.
+func (b *Bucket) Update(ctx context.Context, fn func(*Tx) error, options ...UpdateOption) error {
+	s, origin := settingsOf(options), &Bucket{api: b.api}
+	err := b.persist(ctx, func() (err error) {
+		origin.core, err = b.core.Origin(ctx)
+		return err
+	})
+	if err != nil {
+		return failed("update", err)
+	}
+	for backoff := backoffMin; ; backoff = min(2*backoff, backoffMax) {
+		tx := &Tx{ctx: ctx, bucket: origin, message: s.message, reads: map[string]*natskv.Entry{}, written: map[string]int{}}
+		result, err := tx.run(fn, s.fences)
+		if !errors.Is(err, ErrConflict) {
+			return cmp.Or(err, result)
+		}
+		if !loop.Sleep(ctx, rand.N(backoff)) {
+			return fmt.Errorf("%w: %w", err, ctx.Err())
+		}
+	}
+}
+
+// run makes one attempt. result is the error of fn or of its calls, and counts only if err is nil.
+func (tx *Tx) run(fn func(*Tx) error, fences []*Lock) (result, err error) {
+	for _, l := range fences {
+		if err := tx.fence(l); err != nil {
+			return nil, err
+		}
+	}
+	result = fn(tx)
+	if tx.err != nil && !errors.Is(result, tx.err) {
+		result = tx.err
+	}
+	// With stale reads, only a commit can tell whether the reads were current.
+	stale := tx.bucket.core.Info.Config.Metadata[api.MetadataReads] == "stale"
+	switch ops := tx.finish(); {
+	case result == nil && (len(tx.writes) > 0 || stale && len(ops) > 0):
+		return nil, failed("commit", tx.bucket.commit(tx.ctx, ops))
+	case result != nil && tx.ctx.Err() != nil, len(tx.reads) < 2 && len(fences) == 0:
+		return result, nil
+	}
+	return result, failed("update", tx.validate())
+}
+
+// fence adds the key of a lock to the reads, if it shows that the lock is held. The token alone would not do, because
+// a holder may rewrite its key, and revisions repeat in a recreated bucket.
+func (tx *Tx) fence(l *Lock) error {
+	o := l.core.Options()
+	if o.Bucket != tx.bucket.core.Name {
+		return failed("fence", fmt.Errorf("lock %s is in bucket %s, not in %s", o.Key, o.Bucket, tx.bucket.core.Name))
+	}
+	if l.ctx.Err() == nil {
+		switch e, err := tx.read(o.Key); {
+		case err == nil && l.core.Holds(e):
+			return nil
+		case l.ctx.Err() != nil:
+		case err != nil:
+			return err
+		case e.Revision < l.Token(): // Either the read was stale, or the next renewal finds the lock lost.
+			return failed("fence", errChanged)
+		}
+	}
+	return &failure{"fence", ErrLost, fmt.Errorf("lock %s is no longer held", o.Key)}
+}
+
+// validate reads the keys again. If none has changed, all had their values together at the time of the last read.
+func (tx *Tx) validate() error {
+	for key, e := range tx.reads { // order: any change counts
+		if now, err := tx.bucket.last(tx.ctx, key); err != nil {
+			return err
+		} else if !now.Same(e) {
+			return errChanged
+		}
+	}
+	return nil
+}
+
+func (b *Bucket) last(ctx context.Context, key string) (e *natskv.Entry, err error) {
+	err = b.persist(ctx, func() error {
+		e, err = b.core.Last(ctx, key)
+		return err
+	})
+	return e, err
+}
+
+// commit sends a transaction, and repeats it only while it is certain to have had no effect.
+func (b *Bucket) commit(ctx context.Context, ops []natskv.Op) error {
+	var unknown error
+	err := b.persist(ctx, func() (err error) {
+		failover, reconnects := b.api.Attempt(), b.api.Conn().Stats().Reconnects
+		switch op := &ops[0]; {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case !b.api.Conn().IsConnected(): // nats.go would send it whenever it reconnects.
+			return errReconnecting
+		case len(ops) == 1 && !op.CheckOnly:
+			_, err = b.core.Write(ctx, &natskv.Entry{Key: op.Key, Value: op.Value, Header: op.Header, Operation: op.Operation}, op.Revision)
+		default:
+			_, err = b.core.Commit(ctx, ops)
+		}
+		switch {
+		case natskv.HasCode(err, api.ErrAtomicIncomplete.ErrCode) && b.api.Conn().Stats().Reconnects != reconnects:
+			return errReconnecting
+		case err == nil, natskv.Rejected(err):
+			return err
+		case ctx.Err() == nil:
+			failover(err, false)
+		}
+		unknown = &failure{"the outcome of the commit is unknown", ErrUnknownOutcome, err}
+		return nil
+	})
+	return cmp.Or(unknown, err)
+}
