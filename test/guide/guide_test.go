@@ -162,12 +162,14 @@ func (r *reader) libraries() {
 		}
 		r.write(name, string(text))
 	}
-	modules, err := filepath.Abs("../../compat/js/node_modules")
-	if err == nil {
-		err = os.Symlink(modules, filepath.Join(r.dir, "node_modules"))
-	}
-	if err != nil {
-		r.t.Fatal(err)
+	for _, dir := range []string{"compat/js/node_modules", "cleatkv", "internal"} {
+		path, err := filepath.Abs("../../" + dir)
+		if err == nil {
+			err = os.Symlink(path, filepath.Join(r.dir, filepath.Base(dir)))
+		}
+		if err != nil {
+			r.t.Fatal(err)
+		}
 	}
 }
 
