@@ -4,6 +4,7 @@ package production
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,8 +27,8 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// The users, all with the same password.
-const admin, operator, app, password = "admin", "operator", "app", "secret"
+// The users, all with the same password. "cleat init" creates the first three.
+const admin, operator, backupUser, app, password = "admin", "app", "backup", "service", "secret"
 
 // patience bounds every wait. It is long because the machine may be busy.
 const patience = 90 * time.Second
@@ -44,6 +46,7 @@ type cluster struct {
 
 type server struct {
 	*program
+	host, etc                  string
 	name, binary, data         string
 	client, monitor, api, peer string
 	advertised                 string // the network's proxy for peer
@@ -62,16 +65,24 @@ func newCluster(t *testing.T) *cluster {
 	command, err := process.Command()
 	c.must(err)
 	c.binary = command[0]
-	authority := newAuthority(t, c.dir)
+	if runtime.GOOS != "linux" {
+		t.Skip("the generated servers share their ports, so they need several loopback addresses")
+	}
+	hosts := []string{"127.0.2.1", "127.0.2.2", "127.0.2.3"}
+	shift, err := port.Shift(4222, 6222, 8222, 8223)
+	c.must(err)
+	c.generate(hosts, 4222+shift)
+	authority := loadAuthority(t, filepath.Join(c.dir, "prod"), hosts)
 	c.tls = &tls.Config{RootCAs: authority.pool}
 	c.web = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{TLSClientConfig: c.tls.Clone()}}
 	c.network = &network{t: t, authority: authority}
-	for i := range 3 {
-		s := &server{name: fmt.Sprint("n", i+1), binary: c.binary, client: address(t), monitor: address(t), api: address(t), peer: address(t)}
-		s.data = filepath.Join(c.dir, s.name)
+	for _, host := range hosts {
+		at := func(port int) string { return fmt.Sprint(host, ":", port+shift) }
+		s := &server{host: host, name: strings.ReplaceAll(host, ".", "-"), binary: c.binary, client: at(4222), peer: at(6222), monitor: at(8222), api: at(8223)}
+		s.data, s.etc = filepath.Join(c.dir, s.name), filepath.Join(c.dir, "etc-"+s.name)
 		c.must(os.Mkdir(s.data, 0o755))
 		c.ownVolumes = mountVolume(t, s.data)
-		authority.issue(s.name)
+		c.prepareNewCluster(s)
 		s.advertised = c.network.proxy(s.name, s.peer)
 		c.servers = append(c.servers, s)
 	}
@@ -98,40 +109,6 @@ func (c *cluster) await(what string, done func() error) {
 	}
 }
 
-func (c *cluster) configure(s *server) {
-	var grants, defaults string
-	if c.newSettings {
-		grants = `, kv: [ { bucket: orders, allow: [read, write] }, { bucket: bank, allow: [read, write] }, { bucket: config, allow: [read] },
-			{ bucket: locks, allow: [read, write] }, { bucket: services, keys: "members.>", allow: [read, write] } ]`
-		defaults = `, buckets: [ { match: "*", retain: 24h, audit: true } ]`
-	}
-	var routes []string
-	for _, other := range c.servers {
-		routes = append(routes, `"nats://`+other.advertised+`"`)
-	}
-	certificate := fmt.Sprintf(`cert_file: "%s.pem", key_file: "%[1]s-key.pem", timeout: 20`, s.name)
-	c.must(os.WriteFile(filepath.Join(c.dir, s.name+".conf"), fmt.Appendf(nil, `
-		server_name: %s
-		listen: %q
-		https: %q
-		tls { %s }
-		jetstream { store_dir: %q }
-		kv { min_replicas: 3, http: %q%s }
-		cluster { name: prod, listen: %q, advertise: %q, routes: [ %s ], tls { %[4]s, ca_file: "ca.pem", verify: true } }
-		authorization { timeout: 20 }
-		accounts {
-		  APP { jetstream: enabled, users: [ { user: operator, password: secret }, { user: app, password: secret%[11]s } ] }
-		  SYS { users: [ { user: admin, password: secret } ] }
-		}
-		system_account: SYS
-		`, s.name, s.client, s.monitor, certificate, s.data, s.api, defaults, s.peer, s.advertised, strings.Join(routes, ", "), grants), 0o644))
-}
-
-func (c *cluster) launch(s *server) {
-	c.configure(s)
-	s.program = c.background(s.name, exec.Command(s.binary, "server", "-c", s.name+".conf"))
-}
-
 func (c *cluster) wipe(s *server) {
 	files, _ := filepath.Glob(filepath.Join(s.data, "*"))
 	for _, file := range files {
@@ -151,7 +128,7 @@ func (c *cluster) urls(first int) string {
 func (c *cluster) command(user string, args ...string) *exec.Cmd {
 	cmd := exec.Command(c.binary, args...)
 	cmd.Dir = c.dir
-	cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+c.dir, "NATS_URL="+c.urls(0), "NATS_CA=ca.pem", "NATS_USER="+user,
+	cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+c.dir, "NATS_URL="+c.urls(0), "NATS_CA=prod/ca.pem", "NATS_USER="+user,
 		"NATS_PASSWORD="+password, "NATS_TIMEOUT=20s")
 	return cmd
 }
@@ -278,7 +255,7 @@ func (c *cluster) background(name string, cmd *exec.Cmd) *program {
 	log, err := os.CreateTemp(c.dir, name+"-*.log")
 	c.must(err)
 	defer log.Close()
-	cmd.Dir, cmd.Stdout, cmd.Stderr = c.dir, log, log
+	cmd.Dir, cmd.Stdout, cmd.Stderr = cmp.Or(cmd.Dir, c.dir), log, log
 	c.must(cmd.Start())
 	p := &program{cmd, log.Name(), make(chan struct{})}
 	go func() {

@@ -3,14 +3,8 @@
 package production
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
-	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -19,39 +13,25 @@ import (
 	"time"
 )
 
-// authority issues the servers' certificates, as NAME.pem and NAME-key.pem.
+// authority holds the generated certificates, by server name.
 type authority struct {
-	t      *testing.T
-	dir    string
 	pool   *x509.CertPool
 	issued map[string]tls.Certificate
 }
 
-func newAuthority(t *testing.T, dir string) *authority {
-	a := &authority{t, dir, x509.NewCertPool(), map[string]tls.Certificate{}}
-	a.issue("ca")
-	a.pool.AddCert(a.issued["ca"].Leaf)
+func loadAuthority(t *testing.T, dir string, hosts []string) *authority {
+	a := &authority{x509.NewCertPool(), map[string]tls.Certificate{}}
+	if text, err := os.ReadFile(filepath.Join(dir, "ca.pem")); !a.pool.AppendCertsFromPEM(text) {
+		t.Fatalf("no certificate authority: %v", err)
+	}
+	for _, host := range hosts {
+		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, host, "server.pem"), filepath.Join(dir, host, "server-key.pem"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		a.issued[pair.Leaf.Subject.CommonName] = pair
+	}
 	return a
-}
-
-func (a *authority) issue(name string) {
-	key, keyErr := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	template := &x509.Certificate{Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().AddDate(2, 0, 0),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: name == "ca", BasicConstraintsValid: true}
-	signer, ok := a.issued["ca"]
-	if !ok {
-		signer = tls.Certificate{Leaf: template, PrivateKey: key}
-	}
-	cert, certErr := x509.CreateCertificate(rand.Reader, template, signer.Leaf, key.Public(), signer.PrivateKey)
-	private, marshalErr := x509.MarshalPKCS8PrivateKey(key)
-	certFile, keyFile := filepath.Join(a.dir, name+".pem"), filepath.Join(a.dir, name+"-key.pem")
-	writeErr := errors.Join(os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600),
-		os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), 0o600))
-	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-	if err := errors.Join(keyErr, certErr, marshalErr, writeErr, err); err != nil {
-		a.t.Fatal(err)
-	}
-	a.issued[name] = pair
 }
 
 // network carries the connections between servers. It terminates TLS, to learn from the certificate which server dialed.
@@ -66,7 +46,8 @@ func (n *network) isolate(name string) { n.isolated.Store(name) }
 
 // proxy returns an address that leads to a server's peer port.
 func (n *network) proxy(name, peer string) string {
-	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{
+	host, _, _ := net.SplitHostPort(peer)
+	l, err := tls.Listen("tcp", host+":0", &tls.Config{
 		Certificates: []tls.Certificate{n.authority.issued[name]}, ClientCAs: n.authority.pool, ClientAuth: tls.RequireAndVerifyClientCert})
 	if err != nil {
 		n.t.Fatal(err)

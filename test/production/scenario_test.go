@@ -81,7 +81,7 @@ func (s *scenario) start() {
 	}
 	s.cli(operator, "put from 1000\nput to 0\n", "kv", "txn", "bank")
 	s.apps.start()
-	s.backup = s.background("backup", s.command(operator, "backup", "create", s.target, "--follow", "--interval", "1s", "--metrics", s.metrics))
+	s.backup = s.background("backup", s.command(backupUser, "backup", "create", s.target, "--follow", "--keep", "30d", "--interval", "1s", "--metrics", s.metrics))
 }
 
 func (s *scenario) upgrade() {
@@ -196,11 +196,12 @@ func (s *scenario) loseCluster() {
 	s.apps.forgetAfter(saved)
 	for _, server := range s.servers {
 		s.wipe(server)
+		s.prepareNewCluster(server)
 		s.launch(server)
 	}
 	s.await("the new cluster", func() error { _, err := s.try(admin, "", "cluster", "check", "--servers", "3"); return err })
 	s.awaitFormat()
-	s.cli(operator, "", "backup", "restore", s.target, "--from", lost, "--skip-existing")
+	s.cli(operator, "", "backup", "restore", s.target, "--from", lost, "--replace-empty", "--skip-existing")
 	if now := s.cli(operator, "", "kv", "export", "catalog"); now != catalog {
 		s.t.Errorf("after the restore:\n%swant:\n%s", now, catalog)
 	}
