@@ -70,6 +70,7 @@ type Engine struct {
 	since   changes
 	recent  recent
 	pager   pager
+	spare   txLists
 	scratch []byte // to compress in; nil if records are not compressed
 }
 

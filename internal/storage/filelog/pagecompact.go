@@ -1,7 +1,6 @@
 package filelog
 
 import (
-	"bytes"
 	"errors"
 
 	"github.com/cleatkv/cleat/internal/storage"
@@ -116,7 +115,7 @@ func (e *Engine) choosePaged() *compaction {
 	if worst == nil {
 		return nil
 	}
-	return &compaction{b: worst, size: worst.size, at: blockHeaderBytes}
+	return &compaction{b: worst, size: worst.size, at: blockHeaderBytes, read: make([]byte, min(spillBytes/2, worst.size))}
 }
 
 // pagedRecord is a page or a value that was read from its block.
@@ -129,8 +128,10 @@ type pagedRecord struct {
 // to the index as pending changes, because the pages that refer to them must be rewritten anyway.
 func (e *Engine) evacuate(c *compaction) error {
 	var piece []pagedRecord
-	next, unreadable := c.b.scan(c.at, c.size, func(offset uint32, rec []byte) bool {
-		m, _ := decodeRecord(bytes.Clone(rec))
+	c.moved = c.moved[:0]
+	next, unreadable := c.b.scanWith(c.read, c.at, c.size, func(offset uint32, rec []byte) bool {
+		c.moved = append(c.moved, rec...)
+		m, _ := decodeRecord(c.moved[len(c.moved)-len(rec):])
 		piece = append(piece, pagedRecord{m, index.Loc{Block: c.b.number, Offset: offset, Len: uint32(len(rec))}})
 		return int64(offset)-c.at < spillBytes
 	})

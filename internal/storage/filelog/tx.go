@@ -38,6 +38,14 @@ type tx struct {
 	done    bool
 }
 
+// txLists are the empty lists that one change leaves for the next, if they have room for at most spareMax elements.
+type txLists struct {
+	uses    []use
+	removed []uint64
+}
+
+const spareMax = 256
+
 // use is a number of bytes of a block.
 type use struct {
 	b *block
@@ -77,6 +85,8 @@ func (e *Engine) newTx(v *view, sole bool) *tx {
 		e:      e,
 		active: e.active,
 		limit:  e.limit,
+
+		uses: e.spare.uses, removed: e.spare.removed,
 	}
 	if t.active != nil {
 		t.size = t.active.size
@@ -316,7 +326,11 @@ func (t *tx) Commit(at storage.Applied) error {
 	} else if e.recent.limit > 0 && t.ownTail {
 		e.recent.reset() // A message was stored without the hint, so the retention window is off.
 	}
-	at.Conf = bytes.Clone(at.Conf)
+	if conf := t.Applied().Conf; len(conf) > 0 && bytes.Equal(conf, at.Conf) {
+		at.Conf = conf
+	} else {
+		at.Conf = bytes.Clone(at.Conf)
+	}
 	t.SetApplied(at)
 	t.Freeze()
 	t.version++
@@ -341,6 +355,9 @@ func (t *tx) Discard() {
 
 func (t *tx) end() {
 	t.done = true
+	if clear(t.uses); cap(t.uses)+cap(t.removed) <= spareMax {
+		t.e.spare = txLists{t.uses[:0], t.removed[:0]}
+	}
 	t.e.change.Unlock()
 }
 

@@ -63,6 +63,10 @@ type Window struct {
 	headAfter   uint64    // no batch has a remaining removal from before this revision
 	intactFrom  uint64    // records from this position on were never rewritten, so the queue has their size
 	erasures    []erasure // oldest first
+
+	// ahead caches the first batches of the queue from one log entry to the next. It is not stored, and its elements
+	// never change.
+	ahead []batch
 }
 
 // Erasing reports whether a purge of retained values is unfinished. Each applied log entry does part of the remaining

@@ -3,6 +3,7 @@ package changelog
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"sort"
 
 	"github.com/cleatkv/cleat/internal/fields"
@@ -54,20 +55,42 @@ func (b *batch) encode(out []byte) []byte {
 func (a *Archive) loadBatch(b *batch, after, position uint64) bool {
 	b.removals = b.removals[:0]
 	a.r.AuxFrom(auxBatch, batchKey(after, position), func(key string, value []byte) bool {
-		d := fields.Reader{B: value}
-		for r := (removal{}); len(d.B) > 0 && !d.Bad; b.removals = append(b.removals, r) {
-			r.after += d.Uvarint()
-			r.seq = r.after - d.Uvarint()
-			r.time += d.Varint()
-			r.linked = d.Uvarint()
-		}
-		if b.first = numberOf(key) + 1 - uint64(len(b.removals)); d.Bad {
-			a.fail(fmt.Errorf("%w: batch %d", errArchive, numberOf(key)))
-			b.removals = nil
-		}
+		a.decodeBatch(b, key, value)
 		return false
 	})
 	return len(b.removals) > 0
+}
+
+// decodeBatch fills the empty batch b from its record, and reports whether the record is valid.
+func (a *Archive) decodeBatch(b *batch, key string, value []byte) bool {
+	d := fields.Reader{B: value}
+	for r := (removal{}); len(d.B) > 0 && !d.Bad; b.removals = append(b.removals, r) {
+		r.after += d.Uvarint()
+		r.seq = r.after - d.Uvarint()
+		r.time += d.Varint()
+		r.linked = d.Uvarint()
+	}
+	if b.first = numberOf(key) + 1 - uint64(len(b.removals)); d.Bad {
+		a.fail(fmt.Errorf("%w: batch %d", errArchive, numberOf(key)))
+		b.removals = nil
+	}
+	return len(b.removals) > 0
+}
+
+// aheadMax is the number of batches that trimming reads with one search of the engine.
+const aheadMax = 16
+
+// readAhead loads the batch at the head of the queue and some of its successors.
+func (w *Writer) readAhead() {
+	w.ahead = make([]batch, 0, aheadMax)
+	w.r.AuxFrom(auxBatch, batchKey(w.headAfter, w.head), func(key string, value []byte) bool {
+		b := &w.scratch
+		if b.removals = b.removals[:0]; !w.decodeBatch(b, key, value) {
+			return false
+		}
+		w.ahead = append(w.ahead, batch{b.first, slices.Clone(b.removals)})
+		return len(w.ahead) < aheadMax
+	})
 }
 
 // displacedBy returns the revision of the linked record that revision seq replaced, or 0 if there is none.
@@ -125,11 +148,14 @@ func (w *Writer) peek() (removal, bool) {
 		rec, ok := w.record(seq)
 		return removal{seq: seq, after: rec.After, time: rec.Removed}, ok
 	}
-	b := &w.oldest
-	if w.head >= b.end() && (!w.loadBatch(b, w.headAfter, w.head) || w.head < b.first) {
+	if len(w.ahead) == 0 {
+		w.readAhead()
+	}
+	if len(w.ahead) == 0 || w.head < w.ahead[0].first {
 		w.fail(fmt.Errorf("%w: position %d", errArchive, w.head))
 		return removal{}, false
 	}
+	b := &w.ahead[0]
 	return b.removals[w.head-b.first], true
 }
 
@@ -137,8 +163,9 @@ func (w *Writer) peek() (removal, bool) {
 func (w *Writer) dequeue(r removal) {
 	if !w.batched() {
 		w.tx.DeleteAux(numbered(auxQueue, w.head))
-	} else if w.headAfter = r.after; w.head+1 == w.oldest.end() {
-		w.tx.DeleteAux(w.oldest.key())
+	} else if w.headAfter = r.after; w.head+1 == w.ahead[0].end() {
+		w.tx.DeleteAux(w.ahead[0].key())
+		w.ahead = w.ahead[1:]
 	}
 	w.head++
 }

@@ -24,7 +24,6 @@ type Writer struct {
 	buf    []byte
 	key    []byte // see recordKey
 
-	oldest      batch // has the head of the queue, once peek has loaded it
 	eraseBudget int
 }
 
@@ -45,11 +44,11 @@ func NewWriter(tx storage.Tx, w *Window) *Writer {
 
 // release clears the Writer, except for its empty buffers, and returns it to the pool.
 func (w *Writer) release() {
-	buf, key, unsaved, oldest := w.buf, w.key, w.unsaved.removals[:0], w.oldest.removals[:0]
+	buf, key, unsaved := w.buf, w.key, w.unsaved.removals[:0]
 	if *w = (Writer{}); cap(buf)+cap(key) <= pooledBytesMax {
 		w.buf, w.key = buf, key
 	}
-	w.unsaved.removals, w.oldest.removals = unsaved, oldest
+	w.unsaved.removals = unsaved
 	writers.Put(w)
 }
 
