@@ -106,6 +106,7 @@ func (g *group) fromMemory(dst []Entry, lo, hi uint64, left *budget) (_ []Entry,
 		}
 		return dst, lo, *r, false, nil
 	}
+	dst = slices.Grow(dst, int(min(hi-lo, 64)))
 	for _, e := range g.tail[lo-first : hi-first] {
 		if !left.take(len(e.Data)) {
 			break
@@ -180,8 +181,8 @@ func (e *sectorError) Error() string {
 	return fmt.Sprintf("%s at offset %d: %s", segmentName(e.at.segment), e.at.offset(), e.reason)
 }
 
-// diskReader reads parts of batches for one call of Entries. Consecutive runs are close together on disk, so it reads
-// ahead from the second read on.
+// diskReader reads parts of batches for one call of Entries. The runs of a busy group are close together on disk, so it
+// reads ahead more and more for as long as each read is near the previous one.
 type diskReader struct {
 	l      *Log
 	s      *segment
@@ -191,7 +192,11 @@ type diskReader struct {
 	stamps []bool // sectors of buf that were checked
 }
 
-const readAhead = 128 // sectors
+// In sectors.
+const (
+	readAhead = 128
+	readNear  = 8
+)
 
 // read returns bytes [at, at+n) of a batch.
 func (d *diskReader) read(batch place, at, n uint32) ([]byte, error) {
@@ -222,6 +227,11 @@ func (d *diskReader) fill(number uint64, first, last uint32) error {
 	if d.s != nil && d.s.number == number && d.first <= first && last < have {
 		return nil
 	}
+	if d.s != nil && d.s.number == number && d.first <= first && first <= have+readNear {
+		d.ahead = min(2*d.ahead+2, readAhead)
+	} else {
+		d.ahead = 0
+	}
 	d.close()
 	if d.s = d.l.files.acquire(number); d.s == nil {
 		return &sectorError{place{number, first}, "segment is missing"}
@@ -230,7 +240,7 @@ func (d *diskReader) fill(number uint64, first, last uint32) error {
 	// their stale zeros would then look like damage.
 	need := last + 1 - first
 	n := max(last+1, min(first+d.ahead, d.l.files.stableEnd(d.s))) - first
-	d.first, d.ahead = first, readAhead
+	d.first = first
 	err := d.load(n)
 	if err != nil && n > need {
 		err = d.load(need) // An unreadable sector that is not needed must not fail this read.

@@ -49,3 +49,35 @@ func TestReadOfBatchWrittenDuringTheRead(t *testing.T) {
 		}
 	}
 }
+
+// countedFile counts the reads of a file.
+type countedFile struct {
+	vfs.File
+	reads, bytes int
+}
+
+func (f *countedFile) ReadAt(p []byte, offset int64) (int, error) {
+	f.reads, f.bytes = f.reads+1, f.bytes+len(p)
+	return f.File.ReadAt(p, offset)
+}
+
+func TestReadAheadOnlyForNearbyEntries(t *testing.T) {
+	const sparse, every = 4, 24
+	l := testLog(t, vfs.NewMem(), func(o *Options) { o.CacheBytes, o.SegmentBytes = 1, 16<<20 })
+	defer l.Close()
+	for i := range uint64(sparse * every) {
+		if i%every == 0 {
+			put(t, l, Update{Group: 1, Entries: entries(1, i/every+1, i/every+2, 1, 10)})
+		}
+		put(t, l, Update{Group: 2, Entries: entries(2, i+1, i+2, 1, 10)})
+	}
+	f := &countedFile{File: l.w.active.f}
+	l.w.active.f = f
+	if got, err := l.Entries(nil, 1, 1, sparse+1, 1<<20); err != nil || len(got) != sparse || f.bytes != sparse*sectorSize {
+		t.Errorf("%d scattered entries took %d bytes: %v", len(got), f.bytes, err)
+	}
+	f.reads = 0
+	if got, err := l.Entries(nil, 2, 1, sparse*every+1, 1<<20); err != nil || f.reads > 8 {
+		t.Errorf("%d adjacent entries took %d reads: %v", len(got), f.reads, err)
+	}
+}

@@ -36,6 +36,8 @@ type Checker struct {
 	// Run owns these.
 	exchanged time.Time // when positions were last sent
 	resent    time.Time // when unchanged positions were last sent too
+	moved     int       // groups whose applied index has changed in this exchange
+	summed    uint64    // entries per checksum in this exchange
 
 	mu      sync.RWMutex
 	members map[wal.GroupID]*Member

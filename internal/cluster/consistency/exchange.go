@@ -34,6 +34,10 @@ const (
 	summedEntries   = 64
 	summedBytes     = 256 << 10
 	summedDiskBytes = 16 << 10 // of entries that are not cached, because every active group is checked in every round
+
+	// The groups that are being written share a budget of entries per round. With many groups, the entries have left the
+	// log's cache by the time a peer compares them, and lie far apart on disk. One entry identifies its proposer.
+	summedEntriesAll = 1024
 )
 
 // positions holds the log position reports that a member has sent and received. Only the Checker.Run goroutine uses the
@@ -65,6 +69,7 @@ func (c *Checker) exchange(now time.Time, groups []*Member) {
 	if now.Sub(c.resent) >= every {
 		last, c.resent = time.Time{}, now // Resend everything: a report may have been lost, or ignored for an unknown group.
 	}
+	c.summed, c.moved = summedPerGroup(c.moved), 0
 	frames := make(map[uint64][]*Position)
 	for _, g := range groups {
 		if !g.updatePosition(now) {
@@ -85,6 +90,11 @@ func (c *Checker) exchange(now time.Time, groups []*Member) {
 			c.servers.SendPositions(server, b)
 		}
 	}
+}
+
+// summedPerGroup returns how many entries a checksum covers while the given number of groups are being written.
+func summedPerGroup(groups int) uint64 {
+	return uint64(min(max(summedEntriesAll/max(groups, 1), 1), summedEntries))
 }
 
 // updatePosition refreshes the local member's position and checks it for divergence. It returns false if there is no
@@ -118,6 +128,9 @@ func (g *Member) updatePosition(now time.Time) bool {
 		maps.Copy(own.Differs, old.Differs)
 	} else {
 		s.equal = make(map[uint64]uint64)
+	}
+	if old != nil && old.Index != own.Index {
+		g.checker.moved++
 	}
 	own.At, own.First, own.Sum = g.lastEntries(own.Index)
 	for _, other := range peers { // order: each is compared alone
@@ -153,7 +166,7 @@ func (g *Member) lastEntries(index uint64) (term, first, sum uint64) {
 		return 0, 0, 0
 	}
 	st, _ := g.checker.log.State(g.id)
-	first = g.checker.log.Suffix(g.id, max(st.First, index-min(index, summedEntries-1)), index, summedBytes, summedDiskBytes)
+	first = g.checker.log.Suffix(g.id, max(st.First, index-min(index, g.checker.summed-1)), index, summedBytes, summedDiskBytes)
 	return term, first, g.sum(first, index)
 }
 
@@ -167,9 +180,9 @@ func (g *Member) sum(first, last uint64) uint64 {
 		return 0
 	}
 	var sum uint32
+	var head [9]byte
 	for i := range entries {
 		e := &entries[i]
-		var head [9]byte
 		binary.LittleEndian.PutUint64(head[:], e.Term)
 		head[8] = e.Type
 		sum = crc32.Update(crc32.Update(sum, durable.Castagnoli, head[:]), durable.Castagnoli, e.Data)
