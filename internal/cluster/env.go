@@ -66,32 +66,21 @@ func (e env) Send(messages []replica.Outgoing) {
 	if e.c.Transport == nil {
 		return
 	}
-	frames := make(map[uint64][]replica.Outgoing, 4)
-	var order []uint64
+	homes := make([]uint64, 0, 128) // for each message, its server; 0 if there is nothing (more) to send
 	for _, o := range messages {
-		g := groupOf(o.From)
-		if g == nil {
-			continue
-		}
-		to := g.server(o.Message.GetTo())
-		if o.Message.GetType() == pb.MsgSnap {
-			e.c.snapshots.send(g, o.From, to, o.Message)
-			continue
-		}
-		if o.Message.GetType() == pb.MsgPreVote && e.c.restoredDisk.silences(g, o.From) {
-			continue
-		}
-		if frames[to] == nil {
-			order = append(order, to)
-		}
-		frames[to] = append(frames[to], o)
+		homes = append(homes, e.route(o))
 	}
-	for _, to := range order {
-		for rest := frames[to]; len(rest) > 0; {
+	for first, to := range homes {
+		if to == 0 {
+			continue
+		}
+		for i := first; i < len(homes); {
 			// Raft tolerates lost messages.
 			err := e.c.Transport.Queue(to, peer.LaneRaft, peer.KindRaft, func(b []byte) []byte {
-				for start := len(b); len(rest) > 0 && len(b)-start < raftFrameBytes; rest = rest[1:] {
-					b = peer.AppendMessage(b, uint64(rest[0].From.Group()), rest[0].Message)
+				for start := len(b); i < len(homes) && (homes[i] != to || len(b)-start < raftFrameBytes); i++ {
+					if homes[i] == to {
+						b = peer.AppendMessage(b, uint64(messages[i].From.Group()), messages[i].Message)
+					}
 				}
 				return b
 			})
@@ -100,7 +89,26 @@ func (e env) Send(messages []replica.Outgoing) {
 			}
 		}
 		e.c.Transport.Flush(to, peer.LaneRaft)
+		for i := first; i < len(homes); i++ {
+			if homes[i] == to {
+				homes[i] = 0
+			}
+		}
 	}
+}
+
+// route returns the server to send a message to. It returns 0 if the message is dropped, or starts a snapshot transfer.
+func (e env) route(o replica.Outgoing) (server uint64) {
+	g := groupOf(o.From)
+	if g == nil || o.Message.GetType() == pb.MsgPreVote && e.c.restoredDisk.silences(g, o.From) {
+		return 0
+	}
+	to := g.server(o.Message.GetTo())
+	if o.Message.GetType() == pb.MsgSnap {
+		e.c.snapshots.send(g, o.From, to, o.Message)
+		return 0
+	}
+	return to
 }
 
 // raftFrameBytes is the size at which a new frame of Raft messages is started. Frames must be bounded, because the

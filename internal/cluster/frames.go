@@ -118,7 +118,7 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 		}
 		i := slices.IndexFunc(batches, func(b batch) bool { return b.shard == g.shard })
 		if i < 0 {
-			i, batches = len(batches), append(batches, batch{shard: g.shard})
+			i, batches = len(batches), append(batches, batch{g.shard, make([]replica.Incoming, 0, min(1+len(rest)/16, 16))})
 		}
 		batches[i].messages = append(batches[i].messages, replica.Incoming{To: r, Message: m})
 	}

@@ -71,7 +71,7 @@ func (f *flow) holdBack(m *pb.Message) bool {
 	switch m.GetType() {
 	case pb.MsgHeartbeat:
 		p := f.to(m.GetTo())
-		if f.deferHeartbeat(p, m) || f.throttleHeartbeat(p, m) {
+		if f.redundantHeartbeat(p, m) || f.deferHeartbeat(p, m) || f.throttleHeartbeat(p, m) {
 			return true
 		}
 		if f.r.quiescence.offering && len(m.GetContext()) == 0 {
@@ -93,6 +93,26 @@ func (f *flow) holdBack(m *pb.Message) bool {
 		f.flushMember(f.to(m.GetTo()), &f.r.shard.out) // The reader needs the commit update.
 	}
 	return false
+}
+
+// redundantHeartbeat reports whether a periodic heartbeat would tell neither side anything, because the member has
+// acknowledged the whole log, whose end was sent to it since the previous heartbeat.
+func (f *flow) redundantHeartbeat(p *memberFlow, m *pb.Message) bool {
+	if len(m.GetContext()) > 0 || f.r.quiescence.offering || p.probeTerm != m.GetTerm() || f.r.ticks-p.probeTick > heartbeatTicks {
+		return false
+	}
+	_, last := f.r.log.bounds.Range()
+	return f.acked(p) == last && p.heard != 0
+}
+
+// shareCommitUpdates sends the deferred commit updates of a rarely written group along with other groups' appends. Its
+// own next append would come too late to carry them, so they would need a socket write of their own.
+func (f *flow) shareCommitUpdates(out *turnOutput) {
+	for i := range f.members {
+		if p := &f.members[i]; p.commitUpdate != nil && !p.appends.high() {
+			f.flushMember(p, out)
+		}
+	}
 }
 
 // deferCommitUpdate holds back an append without entries. It waits for at least lateAfter, because Shard.SendLate

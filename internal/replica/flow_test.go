@@ -215,3 +215,47 @@ func TestCommitUpdateWaitsForNextAppend(t *testing.T) {
 		t.Errorf("%d commit updates were sent separately", updates)
 	}
 }
+
+// sentTo counts a replica's messages of one type to a member.
+func sentTo(b *bench, r *Replica, typ pb.MessageType, member uint64) (n int) {
+	for _, o := range b.sent {
+		if o.From == r && o.Message.GetType() == typ && o.Message.GetTo() == member {
+			n++
+		}
+	}
+	return n
+}
+
+// twoGroupsAfterPut returns two leaders. The first has just committed a command, which only member 2 has acknowledged.
+func twoGroupsAfterPut(t *testing.T) (b *bench, written, other *Replica) {
+	b = newSteppedBench(t, vfs.NewMem())
+	written, other = b.openFor(t, 1, nil, 1, 2, 3), b.openFor(t, 2, nil, 1, 2, 3)
+	b.lead(t, written, other)
+	o := b.propose(written, "v")
+	b.until("committed", func() bool {
+		b.sync()
+		b.answer()
+		return o.called > 0
+	})
+	b.sent = nil
+	return b, written, other
+}
+
+func TestAcknowledgedAppendReplacesOneHeartbeat(t *testing.T) {
+	b, r, _ := twoGroupsAfterPut(t)
+	for range 3 * heartbeatTicks {
+		b.shard.Turn(true)
+	}
+	if current, silent := sentTo(b, r, pb.MsgHeartbeat, 2), sentTo(b, r, pb.MsgHeartbeat, 3); current != 2 || silent != 3 {
+		t.Errorf("%d heartbeats to the current member and %d to the silent one, want 2 and 3", current, silent)
+	}
+}
+
+func TestCommitUpdateLeavesWithAnotherGroupsAppend(t *testing.T) {
+	b, written, other := twoGroupsAfterPut(t)
+	b.propose(other, "v")
+	b.shard.Turn(false)
+	if n := sentTo(b, written, pb.MsgApp, 2); n != 1 {
+		t.Errorf("%d commit updates were sent, want 1", n)
+	}
+}

@@ -112,6 +112,9 @@ func (f *inflight) refuseAll(err error) { f.refuse(err, func(*pack) bool { retur
 
 // refuse fails the selected batches with err, in proposal order.
 func (f *inflight) refuse(err error, which func(*pack) bool) {
+	if len(f.batches) == 0 {
+		return
+	}
 	var refused []*pack
 	for _, p := range f.batches { // order: sorted below
 		if which(p) {

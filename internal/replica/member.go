@@ -27,7 +27,7 @@ func (r *Replica) listMembers() []Member {
 	if r.lead != r.cfg.ID {
 		return nil
 	}
-	var all []Member
+	all := make([]Member, 0, len(r.conf.GetVoters()))
 	r.raft.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
 		at := r.ticks
 		if id != r.cfg.ID {

@@ -59,7 +59,7 @@ func (r *Replica) proposePacks(now int64) {
 		return
 	}
 	r.held = true
-	r.shard.noteRound(len(packs[0].waiters))
+	r.shard.proposed += len(packs[0].waiters)
 	defer r.rescue()
 	if r.cfg.Clock != nil {
 		now = r.cfg.Clock(now)

@@ -151,7 +151,9 @@ func TestHeartbeatCoalescing(t *testing.T) {
 	if env.sends != 1 || env.messages != groups {
 		t.Errorf("%d heartbeats were answered with %d messages, sent %d times", groups, env.messages, env.sends)
 	}
-	env.shard.SendLate()
+	for range heartbeatTicks { // The first appends stand in for these heartbeats.
+		env.shard.Turn(true)
+	}
 	env.sends, env.messages = 0, 0
 	for range heartbeatTicks {
 		env.shard.Turn(true)

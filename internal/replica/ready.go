@@ -2,6 +2,7 @@ package replica
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -17,10 +18,12 @@ func (r *Replica) collect(out *turnOutput) {
 	for r.failed == nil && r.raft.HasReady() {
 		rd := r.raft.Ready()
 		if rd.SoftState != nil {
+			r.soft = *rd.SoftState
 			r.noteLeader(rd.SoftState)
 		}
 		if !raft.IsEmptyHardState(rd.HardState) {
-			r.noteTerm(rd.HardState.GetTerm())
+			r.hard = wal.HardState{Term: rd.GetTerm(), Vote: rd.GetVote(), Commit: rd.GetCommit()}
+			r.noteTerm(r.hard.Term)
 		}
 		for _, rs := range rd.ReadStates {
 			r.reads.readConfirmed(rs.RequestCtx, rs.Index)
@@ -67,17 +70,18 @@ func (r *Replica) write(m *pb.Message, reset *wal.Position, out *turnOutput) {
 	r.grantor.annotateVotes(responses)
 	// All three fields are set together, or none.
 	if m.Term != nil {
-		r.unwritten = &wal.HardState{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
+		r.unwritten = wal.HardState{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
 	}
 	if u.Reset == nil && len(u.Entries) == 0 && len(responses) == 0 && r.sameVote(r.unwritten) {
 		// Only the commit index moved. It needs no write of its own, and goes with the next one. Raft does not
 		// repeat it, and it must not be lost: see membership.go.
 		if planted.CommitDropped.On() {
-			r.unwritten = nil
+			r.unwritten = wal.HardState{}
 		}
 		return
 	}
-	if u.Hard, r.unwritten = r.unwritten, nil; u.Hard != nil {
+	if r.unwritten != (wal.HardState{}) {
+		u.Hard, r.unwritten = new(r.unwritten), wal.HardState{}
 		r.log.hard.Term, r.log.hard.Vote = &u.Hard.Term, &u.Hard.Vote
 	}
 	r.appends++
@@ -85,8 +89,8 @@ func (r *Replica) write(m *pb.Message, reset *wal.Position, out *turnOutput) {
 	out.writers = append(out.writers, writer{r: r, responses: responses})
 }
 
-func (r *Replica) sameVote(h *wal.HardState) bool {
-	return h == nil || h.Term == r.log.hard.GetTerm() && h.Vote == r.log.hard.GetVote()
+func (r *Replica) sameVote(h wal.HardState) bool {
+	return h == wal.HardState{} || h.Term == r.log.hard.GetTerm() && h.Vote == r.log.hard.GetVote()
 }
 
 // needsWrite reports whether a finished write of the replica's log would let it go on, without a further message.
@@ -126,8 +130,7 @@ func (r *Replica) applyCommitted(out *turnOutput) {
 	defer r.rescue()
 	for len(r.applies) > 0 && r.failed == nil {
 		m := r.applies[0]
-		r.applies[0] = nil
-		r.applies = r.applies[1:]
+		r.applies = slices.Delete(r.applies, 0, 1)
 		if r.cfg.LogOnly {
 			r.retention.passOver(m.GetEntries())
 			r.deliver(m.GetResponses(), out)
@@ -141,9 +144,6 @@ func (r *Replica) applyCommitted(out *turnOutput) {
 		}
 		out.applied = append(out.applied, r)
 		r.deliver(m.GetResponses(), out)
-	}
-	if len(r.applies) == 0 {
-		r.applies = nil
 	}
 	r.inflight.refuseLost(r.applied, r.appliedTerm)
 	r.candidate.resumeCampaign()
@@ -243,7 +243,7 @@ func (r *Replica) noteTerm(term uint64) {
 	}
 }
 
-// publish replaces the status that others see and reports whether leadership changed.
+// publish replaces the status that others see and reports whether leadership changed. It must follow collect.
 func (r *Replica) publish() (leaderChanged bool) {
 	if r.failed != nil {
 		return false
@@ -254,18 +254,17 @@ func (r *Replica) publish() (leaderChanged bool) {
 		members, r.membersDue = r.listMembers(), false
 	}
 	cutOff := r.cutOff(members)
-	b := r.raft.BasicStatus()
-	leading := b.RaftState == raft.StateLeader && r.appliedTerm == b.GetTerm()
-	r.term, r.lead = b.GetTerm(), b.Lead
+	leading := r.soft.RaftState == raft.StateLeader && r.appliedTerm == r.hard.Term
+	r.term, r.lead = r.hard.Term, r.soft.Lead
 	kept := leading && r.confKept()
 	r.localReads.Store(leading && (soleVoter(r.conf, r.cfg.ID) || planted.ReadWithoutQuorum.On()))
 	sameMembers := !listed || len(members) == 0 && len(old.Members) == 0
-	if sameMembers && old.Leader == b.Lead && old.Term == b.GetTerm() && old.Committed == b.GetCommit() && old.Applied == r.applied &&
+	if sameMembers && old.Leader == r.lead && old.Term == r.term && old.Committed == r.hard.Commit && old.Applied == r.applied &&
 		old.Leading == leading && old.ConfKept == kept && old.Conf == r.conf && old.CutOff == cutOff && old.Quiesced == r.quiescence.quiesced {
 		return false
 	}
 	st := &Status{
-		Leader: b.Lead, Term: b.GetTerm(), Committed: b.GetCommit(), Applied: r.applied, Leading: leading, Conf: r.conf, ConfKept: kept,
+		Leader: r.lead, Term: r.term, Committed: r.hard.Commit, Applied: r.applied, Leading: leading, Conf: r.conf, ConfKept: kept,
 		Members: members, CutOff: cutOff, Quiesced: r.quiescence.quiesced, LogOnly: r.cfg.LogOnly, Early: old.Early,
 	}
 	if old.Leading && !leading {
@@ -275,5 +274,5 @@ func (r *Replica) publish() (leaderChanged bool) {
 	} else {
 		r.status.Store(st)
 	}
-	return old.Leading != leading || old.Leader != b.Lead || leading && old.Term != b.GetTerm()
+	return old.Leading != leading || old.Leader != r.lead || leading && old.Term != r.term
 }

@@ -155,7 +155,9 @@ type Replica struct {
 	awaitsBulk  bool // the replica is waiting for its turn in its account's BulkQueue
 	failed      error
 	ticks       uint64
-	unwritten   *wal.HardState // what Raft wants kept, if the log has not been given it
+	soft        raft.SoftState // as of the last Ready; RawNode.BasicStatus allocates
+	hard        wal.HardState  // as of the last Ready
+	unwritten   wal.HardState  // what Raft wants kept, if the log has not been given it; else zero
 	conf        *pb.ConfState
 	confBytes   []byte       // of conf, as the machine stores it
 	confAt      wal.Position // where the log ended, and the term, when a change made conf the membership
@@ -220,6 +222,7 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 	if planted.VoteForgotten.On() {
 		hard.Vote = 0
 	}
+	r.hard = hard
 	r.log = &raftLog{
 		wal: cfg.Log, group: cfg.Group, bounds: cfg.Log.Bounds(cfg.Group), conf: conf, snapshot: r.snapshotHeader,
 		hard: &pb.HardState{Term: &hard.Term, Vote: &hard.Vote, Commit: &hard.Commit},

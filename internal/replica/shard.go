@@ -62,6 +62,7 @@ type Shard struct {
 	out          turnOutput
 	failed       error
 	crowdedUntil atomic.Uint64 // tick; Run also reads it between turns
+	proposed     int           // commands of all groups in the current turn
 	writes       writes
 	bulk         atomic.Pointer[BulkQueue] // nil while the server has one account
 	bulkWaiters  int                       // the number of this shard's replicas that are waiting in bulk
@@ -209,6 +210,13 @@ func (s *Shard) Turn(tick bool) {
 		r.collect(&s.out)
 	}
 	s.proposeBulk(now)
+	if s.proposed > 0 {
+		s.noteRound(s.proposed)
+		s.proposed = 0
+		for _, r := range s.lates {
+			r.flow.shareCommitUpdates(&s.out)
+		}
+	}
 	if s.mayWriteInline() {
 		s.submit(s.log.Queue)
 		s.writes.queued = true

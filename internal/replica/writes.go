@@ -57,7 +57,7 @@ type writer struct {
 
 // submit passes the turn's updates to the log, with wal.Log.Submit or wal.Log.Queue.
 func (s *Shard) submit(to func([]wal.Update, func(error))) {
-	w, writers := &s.writes, s.out.writers
+	w, writers := &s.writes, slices.Clone(s.out.writers)
 	if w.begun == w.done {
 		w.progress = s.ticks.Load()
 	}
@@ -79,7 +79,9 @@ func (s *Shard) submit(to func([]wal.Update, func(error))) {
 		}
 		s.push(event{kind: evWritten, write: number, took: took, writers: writers, err: err})
 	})
-	s.out.updates, s.out.writers = nil, nil
+	clear(s.out.updates)
+	clear(s.out.writers)
+	s.out.updates, s.out.writers = s.out.updates[:0], s.out.writers[:0]
 }
 
 // acknowledge sends other members the Raft responses that had to wait for a log write. Responses addressed to the local
@@ -93,7 +95,7 @@ func (s *Shard) acknowledge(writers []writer) {
 			if m.GetTo() == w.r.cfg.ID {
 				own = append(own, m)
 			} else if w.r.status.Load().Stopped == nil {
-				out = append(out, Outgoing{From: w.r, Message: m})
+				out = append(slices.Grow(out, len(writers)-i), Outgoing{From: w.r, Message: m})
 			}
 		}
 		w.responses = own

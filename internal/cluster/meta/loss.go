@@ -15,8 +15,9 @@ func (m *Machine) QuorumGone(s *Stream, up func(server uint64) bool) bool {
 	if s.GivenUp {
 		return true
 	}
-	return s.Config.Storage != api.MemoryStorage && !majority(ids(s.Replicas), ids(m.Survivors(s, up))) &&
-		slices.ContainsFunc(s.Replicas, func(r Replica) bool { return m.Departed(r.Server, up) })
+	return s.Config.Storage != api.MemoryStorage &&
+		slices.ContainsFunc(s.Replicas, func(r Replica) bool { return m.Departed(r.Server, up) }) &&
+		!majority(ids(s.Replicas), ids(m.Survivors(s, up)))
 }
 
 // Survivors returns the replicas of a stream that may still hold its data. It omits replicas that a pending membership
