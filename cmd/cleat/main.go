@@ -11,12 +11,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/node"
 	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
@@ -203,7 +203,7 @@ func checked(exe string, c *config.Config) int {
 	if len(c.Misuses) > 0 {
 		return fail(exe, errors.New(strings.Join(c.Misuses, "\n")))
 	}
-	for _, w := range append(c.Warnings, c.CertificateWarnings(time.Now())...) {
+	for _, w := range node.Warnings(c) {
 		fmt.Fprintf(cli.Stderr, "%s: warning: %s\n", exe, w)
 	}
 	fmt.Fprintf(cli.Stderr, "%s: configuration file %s is valid (%s)\n", exe, c.File, c.Digest)

@@ -95,11 +95,15 @@ func (a *Account) Publish(out *Batch, subj, reply string, hdr, data []byte) (del
 // queue "" it goes to all plain subscriptions and one member of each queue group, otherwise to one
 // member of that queue group only. With a nil out it is flushed before Deliver returns. Both may be an Address.
 func (a *Account) Deliver(out *Batch, to, queue, subj, reply string, hdr, data []byte) (delivered int) {
+	to, m := addressed(to, subj, reply, hdr, data)
+	return a.send(out, to, queue, m)
+}
+
+func (a *Account) send(out *Batch, to, queue string, m Msg) (delivered int) {
 	if out == nil {
 		out = new(Batch)
 		defer out.Flush()
 	}
-	to, m := addressed(to, subj, reply, hdr, data)
 	return out.route(a, nil, to, queue, m, false)
 }
 

@@ -1,6 +1,8 @@
 package broker
 
-import "strings"
+import (
+	"strings"
+)
 
 // What the server sends for a client goes to a subject that the client chose: the answer to a request to its reply
 // subject, the messages of a consumer to the subject that the consumer delivers to. If the client may not publish
@@ -25,10 +27,19 @@ const (
 	ReachClients Reach = "clients"
 
 	reachUser = "user:"
+
+	// reachShared precedes the reach of one user, and adds that user's successors; see Guard.Succeeds and
+	// api.ConsumerConfig.DeliverAddress.
+	reachShared = "shared:"
 )
 
 // ReachUser is the connections of one user.
 func ReachUser(name string) Reach { return Reach(reachUser + name) }
+
+func (r Reach) shared() bool { return strings.HasPrefix(string(r), reachShared) }
+
+// Unshared returns the reach in a form that older servers understand.
+func (r Reach) Unshared() Reach { return Reach(strings.TrimPrefix(string(r), reachShared)) }
 
 // Address marks a subject with who may get what is sent to it.
 func Address(subj string, r Reach) string {
@@ -61,6 +72,8 @@ func (r Reach) includes(s *Sub) bool {
 	switch {
 	case r == ReachAll || s.remote != nil && !s.direct:
 		return true
+	case r.shared():
+		return r.Unshared().includes(s) || s.succeeds(strings.TrimPrefix(string(r), reachShared+reachUser))
 	case s.direct:
 		return r == ReachClients || r == ReachUser(s.beyond.User)
 	case s.client == nil: // A shadow stands for a client of another account, which may be shown the subject.
@@ -72,15 +85,16 @@ func (r Reach) includes(s *Sub) bool {
 }
 
 // reachOfReply says who may get answers to a request of the client: all, if it may publish to the reply subject
-// itself, and otherwise its own user alone.
-func (c *Client) reachOfReply(reply string) Reach {
+// itself, and otherwise its own user alone. open is Verdict.OpenReply.
+func (c *Client) reachOfReply(reply string, open bool) Reach {
 	st := c.state.Load()
 	p := st.identity.Permissions
 	if p == nil {
 		return ReachAll
 	}
-	if p.Grants() != nil {
-		return st.own // A user with grants may receive only replies that are addressed to it.
+	// An imported subject may be a key under another name.
+	if p.Grants() != nil && (!open || !p.ListsSubscription(reply, "") || !IsInbox(reply) && st.account.Imported(reply)) {
+		return st.own
 	}
 	inbox := reply[:strings.LastIndexByte(reply, '.')+1]
 	j := c.inbox.Load()

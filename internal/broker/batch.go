@@ -207,7 +207,7 @@ func (d *delivery) replyAddress() string {
 	case d.msg.answerTo != "":
 		return d.msg.answerTo
 	case d.borrowed && d.msg.Reply != "": // Only a client borrows, and nobody has judged its reply subject yet.
-		return Address(d.msg.Reply, d.from.reachOfReply(d.msg.Reply))
+		return Address(d.msg.Reply, d.from.reachOfReply(d.msg.Reply, d.msg.openReply))
 	}
 	return d.msg.Reply
 }
@@ -223,7 +223,7 @@ func (d *delivery) own() {
 	var all string
 	if m.Reply == "" {
 		all = strings.Clone(m.Subject) // Concatenation with "" does not copy.
-	} else if r := d.from.reachOfReply(m.Reply); r == ReachAll {
+	} else if r := d.from.reachOfReply(m.Reply, m.openReply); r == ReachAll {
 		all = m.Subject + m.Reply
 	} else {
 		all = m.Subject + m.Reply + " " + string(r)

@@ -40,6 +40,10 @@ type Broker struct {
 	// Guard must be set before the first client connects. Without it, grants permit nothing.
 	Guard Guard
 
+	// Granted, if set, is called when a client with grants logs in or is revalidated. It must not block, and must be set
+	// before the first client connects.
+	Granted func(*Account, Identity)
+
 	// HasQuota, if set, reports whether an account has a storage quota. The connections of such an account share a budget
 	// for unread output. It must not block, and must be set before the first client connects.
 	HasQuota func(account string) bool

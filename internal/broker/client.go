@@ -52,9 +52,9 @@ type Client struct {
 
 	replies replies
 
-	// requests and deliveries hold the reply subjects and deliver subjects that a client with grants has named. It may
-	// receive messages on them although they are not addressed to its user; see Interested.
-	requests, deliveries replies
+	// These are the reply subjects and deliver subjects that a client with grants has named; see Recipient.
+	requests              inboxes
+	deliveries, snapshots replies
 
 	presence  atomic.Pointer[presence] // nil until it is bound
 	requested atomic.Int64             // see NoteRequest
@@ -64,7 +64,8 @@ type state struct {
 	account  *Account
 	identity Identity
 	traits   Traits
-	own      Reach // of what only the client's user may get
+	own      Reach                  // of what only the client's user may get
+	writer   atomic.Pointer[string] // see Client.Writer
 }
 
 // NewClient makes a client that is not bound to an account yet. pendingMax bounds the bytes that
@@ -104,6 +105,17 @@ func (c *Client) User() string { return c.state.Load().identity.User }
 // Identity is who the client is.
 func (c *Client) Identity() Identity { return c.state.Load().identity }
 
+// Writer returns encode(c), the client's name in audit records, which is computed once for each Bind.
+func (c *Client) Writer(encode func(*Client) string) string {
+	st := c.state.Load()
+	if w := st.writer.Load(); w != nil {
+		return *w
+	}
+	w := encode(c)
+	st.writer.Store(&w)
+	return w
+}
+
 // Traits are what the client said of itself.
 func (c *Client) Traits() Traits { return c.state.Load().traits }
 
@@ -137,6 +149,9 @@ func (c *Client) Bind(a *Account, id Identity, t Traits) (ended []*Sub) {
 	c.mu.Unlock()
 	for _, s := range ended {
 		s.Close()
+	}
+	if granted := a.broker.Granted; granted != nil && id.Permissions.Grants() != nil {
+		granted(a, id)
 	}
 	return ended
 }
@@ -292,7 +307,7 @@ func (c *Client) deliver(d *delivery, s *Sub) bool {
 	if c == d.from && !st.traits.Echo {
 		return false
 	}
-	if s.filtered.Load() && !c.mayReceive(st, d, s.queue) {
+	if s.filtered.Load() && !c.mayReceive(st, d, s) {
 		return false
 	}
 	ok, last := s.admit()

@@ -12,7 +12,9 @@ type Guard interface {
 	// Admit authorizes a message that a client with restricted permissions has published.
 	Admit(c *Client, subj string, header, data []byte) Verdict
 	// Shows reports whether a client with grants may receive a message.
-	Shows(c *Client, m *Msg, why Interested) bool
+	Shows(to Recipient, m *Msg) bool
+	// Succeeds reports whether a client with grants may receive what another user's durable consumer pushes to a subject.
+	Succeeds(c *Client, user, subj string) bool
 }
 
 // Verdict is a Guard's decision on a message. The zero value leaves it to the subject permissions.
@@ -26,23 +28,15 @@ type Verdict struct {
 	// Deliveries is the deliver subject of a consumer or snapshot that the message starts in another account or domain.
 	// The client must be allowed to receive it, because that server cannot address deliveries to the user.
 	Deliveries string
+	// BareChunk is set if Deliveries is for a snapshot whose last chunk does not name its stream.
+	BareChunk bool
+
+	// OpenReply is set if no reply can carry a bucket's data. Replies are then routed as for a user without grants.
+	OpenReply bool
 }
 
-// Interested says why a message would be delivered to a client with grants. Guard.Shows makes the final decision.
-type Interested uint8
-
-const (
-	ByAddress      Interested = iota // the message is addressed to the client's user
-	ByRequest                        // it answers a request that the client sent to another client
-	ByConsumer                       // it is sent to the deliver subject of the client's consumer; see Verdict.Deliveries
-	BySubscription                   // it is not sent to an inbox, and the client may subscribe to it
-)
-
-// These limits say how long a client with grants may receive messages on a reply or deliver subject that it has named.
-var (
-	awaitReplies    = auth.Responses{TTL: answerTimeMax}
-	awaitDeliveries = auth.Responses{}
-)
+// unlimited makes a client remember a reply or deliver subject until newer ones displace it.
+var unlimited auth.Responses
 
 // inboxBytesMax is the longest reply or deliver subject that is remembered for a client with grants.
 const inboxBytesMax = 256
@@ -53,9 +47,19 @@ func (c *Client) Admit(subj string, header, data []byte) (v Verdict) {
 		v = guard.Admit(c, subj, header, data)
 	}
 	if v.Deliveries != "" && len(v.Deliveries) <= inboxBytesMax {
-		c.deliveries.note(v.Deliveries, &awaitDeliveries)
+		c.deliveries.note(v.Deliveries, &unlimited)
+		if v.BareChunk {
+			c.snapshots.note(v.Deliveries, &unlimited)
+		}
 	}
 	return v
+}
+
+// Await records the reply subject of a permitted message, unless the server will address all replies to the user.
+func (c *Client) Await(subj, reply string, v Verdict) {
+	if (v.OpenReply || !v.Decided && !strings.HasPrefix(subj, "$SYS.")) && IsInbox(reply) && c.Permissions().Grants() != nil {
+		c.requests.note(reply)
+	}
 }
 
 // authorize checks a message of a client with permissions, and may replace its header and data. It reports a refusal to
@@ -63,17 +67,16 @@ func (c *Client) Admit(subj string, header, data []byte) (v Verdict) {
 func (c *Client) authorize(out *Batch, st *state, m *Msg) bool {
 	p := st.identity.Permissions
 	v := c.Admit(m.Subject, m.Header, m.Data)
+	m.openReply = v.OpenReply
 	switch lists := p.Lists(); {
 	case v.Refused:
 	case v.Decided:
 		m.Header, m.Data = v.Header, v.Data
+		c.Await(m.Subject, m.Reply, v)
 		return true
 	case p.Grants() != nil && auth.Governed(m.Subject) && st.account.broker.Guard == nil:
 	case lists.CanPublish(m.Subject) || c.replies.allow(m.Subject):
-		byServer := strings.HasPrefix(m.Subject, "$SYS.") // The server addresses these replies to the user.
-		if p.Grants() != nil && auth.IsInbox(m.Reply) && len(m.Reply) <= inboxBytesMax && !byServer {
-			c.requests.note(m.Reply, &awaitReplies)
-		}
+		c.Await(m.Subject, m.Reply, v)
 		return true
 	}
 	text := `Permissions Violation for Publish to "` + m.Subject + `"`
@@ -108,31 +111,19 @@ func screened(p *auth.Permissions, s *Sub) bool {
 	return p.Grants() != nil || p.Filtered(s.subject, s.queue)
 }
 
-// mayReceive reports whether the client's permissions let it receive a message. queue is the subscription's queue
-// group, or "".
-func (c *Client) mayReceive(st *state, d *delivery, queue string) bool {
-	return !st.identity.Permissions.Denies(d.msg.Subject, queue) && c.shows(st, d.to, queue, d.msg)
+// mayReceive reports whether the client's permissions let one of its subscriptions receive a message.
+func (c *Client) mayReceive(st *state, d *delivery, s *Sub) bool {
+	return !st.identity.Permissions.Denies(d.msg.Subject, s.queue) && c.shows(st, d, s)
 }
 
-// shows reports whether the client's grants, if it has any, let it receive a message. Anybody can subscribe to any
-// inbox, so a subscription alone never entitles a user with grants to the messages in an inbox.
-func (c *Client) shows(st *state, to, queue string, m *Msg) bool {
-	p, guard := st.identity.Permissions, st.account.broker.Guard
-	if p.Grants() == nil {
-		return true
-	}
-	why := BySubscription
-	switch {
-	case guard == nil:
-		return false
-	case m.reach == st.own:
-		why = ByAddress
-	case c.deliveries.has(to):
-		why = ByConsumer
-	case auth.IsInbox(to) && c.requests.has(to):
-		why = ByRequest
-	case auth.IsInbox(to) || !p.CanSubscribe(to, queue):
-		return false
-	}
-	return guard.Shows(c, m, why)
+// shows reports whether the client's grants, if it has any, let it receive a message.
+func (c *Client) shows(st *state, d *delivery, s *Sub) bool {
+	guard := st.account.broker.Guard
+	return st.identity.Permissions.Grants() == nil || guard != nil && guard.Shows(Recipient{c, st, s, d}, d.msg)
+}
+
+// succeeds asks Guard.Succeeds about a client's subscription.
+func (s *Sub) succeeds(user string) bool {
+	guard := s.account.broker.Guard
+	return guard != nil && s.client != nil && s.client.Permissions().Grants() != nil && guard.Succeeds(s.client, user, s.subject)
 }

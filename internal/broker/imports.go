@@ -276,7 +276,7 @@ func (im *streamImport) pass(s *Sub) func(*delivery) bool {
 		if m.Subject == d.to {
 			m.Subject = to
 		}
-		next := delivery{batch: d.batch, msg: &m, from: d.from, to: to}
+		next := delivery{batch: d.batch, msg: &m, from: d.from, to: to, plain: d.plain}
 		if m.Trace != nil && !im.traceOn(&next, s) {
 			return true
 		}

@@ -100,11 +100,13 @@ type Arrival struct {
 	Queues  []string // the queue groups of which one member receives it
 	Header  []byte
 	Data    []byte
+	Content Content
 
 	Trace *msgtrace.Trace // see Client.TraceArrival
 
 	Resolved     string // Account.Resolve of To, if the caller has computed it
 	PrivateReply bool   // Replace Reply by a subject that leads to the remote's user only.
+	OpenReply    bool   // see Verdict.OpenReply
 }
 
 // Arrive routes a message that was received on the leaf connection r, which client c represents.
@@ -117,12 +119,12 @@ type Arrival struct {
 // If the subject is mapped and nothing subscribes to the result, missed is the mapped subject.
 func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arrival) (missed string) {
 	a := c.Account()
-	msg := Msg{Subject: m.Subject, Reply: m.Reply, Header: m.Header, Data: m.Data, Trace: m.Trace, origin: origin{r, b}}
+	msg := Msg{Subject: m.Subject, Reply: m.Reply, Header: m.Header, Data: m.Data, Content: m.Content, Trace: m.Trace, origin: origin{r, b}}
 	switch {
 	case m.PrivateReply:
 		msg.Reply = a.HiddenReply(Address(m.Reply, ReachUser(b.User)))
 	case m.Reply != "" && c.Permissions() != nil:
-		msg.answerTo = Address(m.Reply, c.reachOfReply(m.Reply))
+		msg.answerTo = Address(m.Reply, c.reachOfReply(m.Reply, m.OpenReply))
 	}
 	to := m.Resolved
 	if to == "" {

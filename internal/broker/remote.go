@@ -64,20 +64,25 @@ func anyRemote(plain [][]*Sub) bool {
 	})
 }
 
-// DeliverFrom delivers a message that another server forwarded. It reaches only the subscriptions that were announced
-// to that server, because the others exist on every server and the sender has already served its own. cluster is not
-// empty if the message came over a leaf connection from that cluster; see Msg.Origin.
-func (a *Account) DeliverFrom(out *Batch, cluster, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
-	return a.deliver(out, nil, cluster, to, subj, reply, hdr, data, plain, queues)
+// Source is what another server reports about the origin of a message that it forwards.
+type Source struct {
+	Cluster string // set if the message came over a leaf connection; see Msg.Origin
+	Content Content
 }
 
-func (a *Account) deliver(out *Batch, t *msgtrace.Trace, cluster, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
+// DeliverFrom delivers a message that another server forwarded. It reaches only the subscriptions that were announced
+// to that server, because the others exist on every server and the sender has already served its own.
+func (a *Account) DeliverFrom(out *Batch, from Source, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
+	return a.deliver(out, nil, from, to, subj, reply, hdr, data, plain, queues)
+}
+
+func (a *Account) deliver(out *Batch, t *msgtrace.Trace, from Source, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
 	f := out.push()
 	defer out.pop(f)
 	to, f.msg = addressed(to, subj, reply, hdr, data)
-	f.msg.Account, f.msg.Out, f.msg.Trace = a, out, t
-	if cluster != "" {
-		f.msg.origin.beyond = &Beyond{Cluster: cluster}
+	f.msg.Account, f.msg.Out, f.msg.Trace, f.msg.Content = a, out, t, from.Content
+	if from.Cluster != "" {
+		f.msg.origin.beyond = &Beyond{Cluster: from.Cluster}
 	}
 	a.subs.Match(to, &f.found)
 	d := delivery{batch: out, msg: &f.msg, to: to, arrived: true, plain: f.found.Plain}

@@ -15,7 +15,7 @@ type link struct {
 func (l *link) Forward(a *Account, to string, m *Msg, plain bool, queues []string) {
 	l.copies++
 	var out Batch
-	l.far.Account(a.Name()).DeliverFrom(&out, "", to, m.Subject, m.Reply, m.Header, m.Data, plain, queues)
+	l.far.Account(a.Name()).DeliverFrom(&out, Source{}, to, m.Subject, m.Reply, m.Header, m.Data, plain, queues)
 	out.Flush()
 }
 

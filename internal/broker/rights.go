@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"slices"
+
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -35,6 +37,18 @@ func (a *Account) ImportedAs(subj string) (there *Account, name string) {
 		a, subj = there, there.Resolve(name)
 	}
 	return there, subj
+}
+
+// ImportsAny reports whether test accepts the exporter's name for some imported service that overlaps the pattern.
+func (a *Account) ImportsAny(pattern string, test func(name string) bool) bool {
+	a.imports.mu.Lock()
+	services := a.imports.services
+	a.imports.mu.Unlock()
+	return slices.ContainsFunc(services, func(im *serviceImport) bool {
+		both, ok := subject.Intersect(pattern, im.mapping.here)
+		_, name := a.ImportedAs(both)
+		return ok && test(name)
+	})
 }
 
 // importChainMax is the longest chain of service imports, from account to account, that Account.Imports follows.

@@ -63,7 +63,8 @@ type Crossing struct {
 	Queue        string // the queue group of the remote's subscription
 	Header, Data []byte
 
-	msg *Msg // nil if only the subject is being checked
+	delivery *delivery // nil if only the subject is being checked
+	sub      *Sub
 
 	// RemoteReply is set if the subject is a server-generated reply subject (see IsServerReply) that belongs to the
 	// remote. That is, the remote has subscribed to it specifically, and no server of this cluster is waiting on it.
@@ -75,13 +76,13 @@ type Crossing struct {
 
 // Shows reports whether a leaf connection may receive the message under its user's grants. It is true without grants.
 func (c *Client) Shows(m Crossing) bool {
-	return m.msg == nil || c.shows(c.state.Load(), m.Subject, "", m.msg)
+	return m.delivery == nil || c.shows(c.state.Load(), m.delivery, m.sub)
 }
 
 // crossing describes this delivery so that a leaf connection can check it against its permissions. s is that
 // connection's subscription that matched the message.
 func (d *delivery) crossing(s *Sub) Crossing {
-	c := Crossing{Subject: d.to, Queue: s.queue, Header: d.msg.Header, Data: d.msg.Data, msg: d.msg}
+	c := Crossing{Subject: d.to, Queue: s.queue, Header: d.msg.Header, Data: d.msg.Data, delivery: d, sub: s}
 	if IsServerReply(d.to) {
 		c.ForUser = d.msg.reach == ReachUser(s.beyond.User)
 		c.RemoteReply = s.collectsReplies() && !anySub(d.plain, func(other *Sub) bool {

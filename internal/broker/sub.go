@@ -25,6 +25,9 @@ type Msg struct {
 	answerTo string // Reply as an Address; empty until somebody asks for it.
 	origin   origin // Where it came from, if from elsewhere.
 	foreign  bool   // A client of another account has sent it, which has no rights in this one.
+
+	Content   Content
+	openReply bool // see Verdict.OpenReply
 }
 
 // Respond publishes an answer to the message's reply subject, if it has one.

@@ -124,7 +124,7 @@ func (c *Client) wouldRefuse(d *delivery, s *Sub) string {
 	switch {
 	case c == d.from && !st.traits.Echo:
 		return msgtrace.NoEcho
-	case s.filtered.Load() && !c.mayReceive(st, d, s.queue):
+	case s.filtered.Load() && !c.mayReceive(st, d, s):
 		return msgtrace.SubDenied
 	case s.closed.Load():
 		return msgtrace.SubClosed
@@ -193,7 +193,7 @@ func forwardTraced(far farCopy, to string, m *Msg) {
 }
 
 // DeliverTraced is like DeliverFrom, and continues a trace that another server has started.
-func (a *Account) DeliverTraced(out *Batch, from msgtrace.Peer, cluster, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
+func (a *Account) DeliverTraced(out *Batch, from msgtrace.Peer, source Source, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
 	w, _ := msgtrace.Read(hdr)
 	dest := w.Dest
 	if at := a.traceTo.Load(); dest == "" && at != nil {
@@ -203,10 +203,10 @@ func (a *Account) DeliverTraced(out *Batch, from msgtrace.Peer, cluster, to, sub
 		if w.Only {
 			return 0
 		}
-		return a.DeliverFrom(out, cluster, to, subj, reply, hdr, data, plain, queues)
+		return a.DeliverFrom(out, source, to, subj, reply, hdr, data, plain, queues)
 	}
 	name, _ := SplitAddress(to)
 	t := msgtrace.Begin(w, dest, from, a.name, name, len(hdr)+len(data), a.broker.told)
 	defer t.End()
-	return a.deliver(out, t, cluster, to, subj, reply, hdr, data, plain, queues)
+	return a.deliver(out, t, source, to, subj, reply, hdr, data, plain, queues)
 }

@@ -91,7 +91,7 @@ func encodeReply(body any) ([]byte, error) {
 // answer gives a client of this server what it asked for.
 func (c *call) answer(b []byte) {
 	if c.reply != "" {
-		c.account.broker.Publish(nil, c.reply, "", c.head, b)
+		c.account.broker.PublishPrivate(nil, c.reply, "", c.head, b)
 	}
 	c.audit(b)
 }

@@ -70,7 +70,11 @@ func (c leaseCall) scope() subject.Scope {
 	if c.via != nil {
 		return subject.Scope(header.Get(c.body, authz.HeaderScope)) // See forwardable.
 	}
-	return c.by.Writable(c.tokens[3]).And(authz.ScopeIn(c.request.Header))
+	scope := c.by.Writable(c.tokens[3]).And(authz.ScopeIn(c.request.Header))
+	if !c.svc.cluster.Understands(meta.FormatOrigins) {
+		return scope.CaseSensitive()
+	}
+	return scope
 }
 
 // forwardable returns a copy of the call to forward to another server. The copy's body carries scope, the set of keys

@@ -29,9 +29,13 @@ func (c consumerCall) findConsumers(name string) (*cluster.Stream, *delivery.Set
 // findConsumer calls fn with the consumer that the last two tokens of the subject name, where it lives;
 // if there is none it is answered.
 func (c consumerCall) findConsumer(fn func(*cluster.Stream, *delivery.Consumer)) {
+	need := authz.Manage
+	if c.route.reads {
+		need = authz.Use
+	}
 	if cs := c.find(c.tokens[len(c.tokens)-2]); cs != nil {
 		c.withConsumer(cs, func(one *delivery.Consumer) {
-			if cfg := one.Config(); c.request.Owns(&cfg) {
+			if cfg := one.Config(); c.may(need, cs, &cfg) {
 				fn(cs, one)
 			} else {
 				c.refuse(authz.NotOwner(cs.Name(), c.name()))
@@ -105,7 +109,7 @@ func (c consumerCall) listConsumers(p *api.Page, done func(infos []*api.Consumer
 	}
 	c.consumersEverywhere(cs, func(infos []*api.ConsumerInfo, missing []string) {
 		if c.request.Owner != "" {
-			infos, missing = slices.DeleteFunc(infos, func(i *api.ConsumerInfo) bool { return !c.request.Owns(&i.Config) }), nil
+			infos, missing = slices.DeleteFunc(infos, func(i *api.ConsumerInfo) bool { return !c.may(authz.Use, cs, &i.Config) }), nil
 		}
 		p.Offset, p.Total = q.Offset, len(infos)
 		if c.via != nil {

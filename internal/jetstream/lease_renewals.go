@@ -173,7 +173,7 @@ func answerRenewals(calls []leaseCall, batch []lease.Renewal) {
 			continue
 		}
 		if c.account.total.Add(1); c.reply != "" {
-			c.account.broker.Publish(&out, c.reply, "", nil, b)
+			c.account.broker.PublishPrivate(&out, c.reply, "", nil, b)
 		}
 		c.audit(b)
 	}

@@ -8,14 +8,25 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // restrict narrows a new watcher to the keys that its user may read. It refuses to change another user's consumer.
-func (c consumerCall) restrict(cs *cluster.Stream, cfg *api.ConsumerConfig) *api.Error {
-	own := authz.Restriction{Owner: cfg.Metadata[api.MetadataOwner]}
-	if old := c.existing(cs, cfg.Name); old != nil && !own.Owns(old) {
-		return authz.NotOwner(cs.Name(), cfg.Name)
+func (c consumerCall) restrict(cs *cluster.Stream, cfg *api.ConsumerConfig, creates bool) *api.Error {
+	if old, owner := c.existing(cs, cfg.Name), cfg.Metadata[api.MetadataOwner]; old != nil {
+		access := authz.AccessTo(c.account.broker, owner, cs.Name(), old)
+		if access == authz.NoAccess {
+			return authz.NotOwner(cs.Name(), cfg.Name)
+		}
+		// A successor becomes the owner only by an update after the owner's removal, because a create must change nothing.
+		if holder := old.Metadata[api.MetadataOwner]; owner != "" && (creates || access == authz.Use) {
+			cfg.Metadata = maps.Clone(cfg.Metadata)
+			cfg.Metadata[api.MetadataOwner] = holder
+			if reach := old.Metadata[api.MetadataReach]; creates && reach != "" && cfg.Durable != "" {
+				cfg.Metadata[api.MetadataReach] = reach
+			}
+		}
 	}
 	if c.request.Keys == nil {
 		return nil
@@ -52,6 +63,9 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 	}
 	old, creates := c.currentConfig(cfg.Name), c.tokens[1] != "UPDATE"
 	missing, user := c.by.MissingToConfigure(old, cfg, creates), ""
+	if missing == "" {
+		missing = c.by.MissingToCapture(old, cfg, func() authz.Flows { return c.svc.flowsOf(c.account.broker.Name()) })
+	}
 	switch {
 	case missing == "":
 		return nil
@@ -70,7 +84,7 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 func (c consumerCall) confine(cfg *api.ConsumerConfig) (changed bool) {
 	said, reach := cfg.Metadata[api.MetadataReach], broker.ReachAll
 	if cfg.DeliverSubject != "" {
-		reach = c.by.Reach(c.account.broker, cfg.DeliverSubject, cfg.DeliverGroup)
+		reach = c.by.Reach(c.account.broker, cfg.DeliverSubject, cfg.DeliverGroup, kv.IsBucket(c.request.Stream()) || c.confinedEarlier(cfg.Durable))
 	}
 	if said == string(reach) {
 		return false
@@ -83,6 +97,25 @@ func (c consumerCall) confine(cfg *api.ConsumerConfig) (changed bool) {
 		delete(cfg.Metadata, api.MetadataReach)
 	}
 	return true
+}
+
+// confinedEarlier reports whether a user with grants has a durable consumer that delivers only to this user. Release 0.4
+// confined all of their consumers, and creating one again must still change nothing.
+func (c consumerCall) confinedEarlier(name string) bool {
+	if name == "" || c.by.Client == nil || c.by.Permissions().Grants() == nil {
+		return false
+	}
+	cs := c.svc.cluster.Stream(c.account.broker.Name(), c.request.Stream())
+	if cs == nil {
+		return false
+	}
+	old := c.existing(cs, name)
+	return old != nil && old.Metadata[api.MetadataReach] == string(broker.ReachUser(c.by.User()))
+}
+
+// may reports whether the request has the given access to a consumer.
+func (c consumerCall) may(need authz.Access, cs *cluster.Stream, cfg *api.ConsumerConfig) bool {
+	return authz.AccessTo(c.account.broker, c.request.Owner, cs.Name(), cfg) >= need
 }
 
 // addressesKnown reports whether every server understands a subject that is marked with who may get what is sent to it.

@@ -140,7 +140,7 @@ func (s *search) heard(o forward.Outcome) {
 // request.
 func (c consumerCall) whereCreated(cs *cluster.Stream, q *api.ConsumerCreateRequest, create func()) {
 	fn := func() {
-		if refused := c.restrict(cs, &q.Config); refused != nil {
+		if refused := c.restrict(cs, &q.Config, q.Action == api.ActionCreate); refused != nil {
 			c.refuse(refused)
 			return
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -91,7 +92,7 @@ func (c *call) streamSnapshot() {
 		c.refuse(api.ErrDeliverSubjectNotValid)
 		return
 	}
-	if r := c.by.Reach(c.account.broker, to, ""); c.via == nil && r != broker.ReachAll && c.svc.addressesKnown() {
+	if r := c.by.Reach(c.account.broker, to, "", true); c.via == nil && r != broker.ReachAll && c.svc.addressesKnown() {
 		req.DeliverSubject = broker.Address(to, r)
 		c.body, _ = json.Marshal(&req) // For another server. Our own type, always encodable.
 	}
@@ -198,6 +199,7 @@ type chunks struct {
 	ctx           context.Context
 	account       *broker.Account
 	to, ack       string // subjects: of the chunks, and what begins those of their confirmations
+	bucket        bool
 	chunk, window int
 	buf           []byte
 	index         int
@@ -225,7 +227,7 @@ func newChunks(c *call, name string, req *api.StreamSnapshotRequest, id string) 
 		return min(max(n, least), most)
 	}
 	w := &chunks{
-		ctx: c.svc.backups.ctx, account: c.account.broker, to: req.DeliverSubject,
+		ctx: c.svc.backups.ctx, account: c.account.broker, to: req.DeliverSubject, bucket: kv.IsBucket(name),
 		ack:    "$JS.SNAPSHOT.ACK." + name + "." + id + ".",
 		chunk:  bounded(req.ChunkSize, chunkBytes, chunkBytesMin, chunkBytesMax),
 		window: bounded(req.WindowSize, windowBytes, windowBytesMin, windowBytesMax),
@@ -279,7 +281,11 @@ func (w *chunks) send(withReply bool) error {
 	if w.index++; withReply {
 		reply = fmt.Sprintf("%s%d.%d", w.ack, len(w.buf), w.index)
 	}
-	w.account.Publish(nil, w.to, reply, nil, w.buf)
+	if w.bucket {
+		w.account.PublishPrivate(nil, w.to, reply, nil, w.buf)
+	} else {
+		w.account.Publish(nil, w.to, reply, nil, w.buf)
+	}
 	w.buf = w.buf[:0]
 	return nil
 }

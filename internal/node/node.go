@@ -129,6 +129,7 @@ type node struct {
 	ports    Ports
 	bound    boundPorts
 
+	reviews      grantReviews
 	unconfigured unconfiguredAccounts
 	consoleGuard *consoleGuard // nil if the console is not served
 
@@ -184,6 +185,7 @@ func (n *node) run(ctx context.Context) (err error) {
 		n.startProfile,
 		n.startStreams,
 		n.watchUnconfigured,
+		n.reviewGrants,
 		func() error { return n.leaf.start() },
 		n.startWebSocket, // Late: a client that can connect must find everything.
 		n.startClients,   // Stops first of all, for the clients that came by WebSocket too.
@@ -240,7 +242,8 @@ func (n *node) writePidFile() error {
 func (n *node) makeFront() error {
 	c := n.cfg.Load()
 	n.broker = broker.New()
-	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain}
+	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain, Users: n.lookUpUser}
+	n.broker.Granted = n.reviews.login
 	n.broker.Logger = n.log.Logger
 	if c.SystemAccount != "" {
 		n.broker.SetSystem(c.SystemAccount)
@@ -306,7 +309,7 @@ func (n *node) banner(c *config.Config) {
 
 // complain logs what a configuration says in vain or in a doubtful way.
 func (n *node) complain(c *config.Config) {
-	for _, warning := range slices.Concat(c.Misuses, c.Warnings, c.CertificateWarnings(time.Now())) {
+	for _, warning := range slices.Concat(c.Misuses, Warnings(c)) {
 		n.log.Warn(warning)
 	}
 }

@@ -64,6 +64,8 @@ func authenticator(c *config.Config, op *auth.Operator, ask auth.Asker) (*auth.A
 		Operator:   op,
 		Ask:        ask,
 		Listeners:  listenerAuth(c),
+
+		ExclusiveGrants: c.ExclusiveGrants,
 	}
 	delegate(&o, c)
 	for _, u := range c.AllUsers() {

@@ -61,6 +61,7 @@ func (n *node) reload() (err error) {
 	if n.streams != nil {
 		n.streams.AccountsChanged()
 	}
+	n.reviewConfiguredUsers()
 	if n.consoleGuard != nil {
 		n.consoleGuard.logChangedAccess()
 	}

@@ -60,10 +60,7 @@ func (l *lateMessages) keep(m *broker.Msg, far bool) {
 		return
 	}
 	l.bytes += size
-	l.msgs = append(l.msgs, broker.Msg{
-		Subject: strings.Clone(m.Subject), Reply: strings.Clone(m.Reply), // They may lie in the publisher's read buffer.
-		Header: append([]byte(nil), m.Header...), Data: append([]byte(nil), m.Data...),
-	})
+	l.msgs = append(l.msgs, m.Clone())
 }
 
 // leave begins to close a connection whose client is to go elsewhere.
@@ -117,10 +114,6 @@ func (l *lateMessages) send(a *broker.Account) {
 	l.msgs, l.bytes = nil, 0
 	l.mu.Unlock()
 	for _, m := range msgs {
-		header := m.Header
-		if len(header) == 0 {
-			header = nil
-		}
-		a.Publish(nil, m.Subject, m.Reply, header, m.Data)
+		a.Resend(m)
 	}
 }

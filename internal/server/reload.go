@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net"
 	"slices"
+
+	"github.com/cleatkv/cleat/internal/auth"
 )
 
 // errReload tells that an option cannot be changed while the server runs.
@@ -58,3 +60,6 @@ func closeExcess(conns []*conn, limit int) {
 		}
 	}
 }
+
+// Users returns the current authenticator.
+func (s *Server) Users() *auth.Authenticator { return s.options().Auth }

@@ -229,6 +229,7 @@ type LeafInfoJSON struct {
 	SystemAccount bool          `json:"acc_is_sys,omitempty"`
 	Compression   string        `json:"compression,omitempty"`       // only nats-server sends it
 	ChecksKeys    bool          `json:"cleat_checks_keys,omitempty"` // see LeafConnectJSON
+	Content       bool          `json:"cleat_content,omitempty"`     // likewise
 	APILevel      int           `json:"api_lvl,omitempty"`
 	Import        *LeafSubjects `json:"import,omitempty"` // the subjects that the dialing server may receive
 	Export        *LeafSubjects `json:"export,omitempty"` // the subjects that it may send
@@ -265,6 +266,7 @@ type LeafConnectJSON struct {
 	Gateway       string   `json:"gateway,omitempty"`           // only gateways send it, so it reveals a gateway on the wrong port
 	Compression   string   `json:"compress_mode,omitempty"`     // only nats-server sends it
 	ChecksKeys    bool     `json:"cleat_checks_keys,omitempty"` // the sender authorizes the keys in its users' $JS.API.CLEAT requests
+	Content       bool     `json:"cleat_content,omitempty"`     // the sender reports which messages may carry a bucket's data
 }
 
 // ackPrefix begins the reply subject of a message that a consumer delivers.

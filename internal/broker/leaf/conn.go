@@ -53,20 +53,21 @@ type conn struct {
 	subsRefused  bool // the subscription limit has been reported
 
 	// Set during the handshake and constant once established is true.
-	nonce         string
-	beyond        *broker.Beyond
-	remoteName    string
-	remoteDomain  string
-	remoteAccount string
-	peerKey       string // see auth.Request.PeerKey
-	perms         permissions
-	headers       bool
-	traces        bool // the remote supports message tracing
-	remotePayload int  // the remote's max_payload; 0 if it is unknown, as on an inbound connection
-	opened        time.Time
-	isolated      bool
-	loopSubject   string
-	entry         *entryElection // nil unless this server belongs to a cluster and the remote is its hub
+	nonce          string
+	beyond         *broker.Beyond
+	remoteName     string
+	remoteDomain   string
+	remoteAccount  string
+	peerKey        string // see auth.Request.PeerKey
+	perms          permissions
+	headers        bool
+	traces         bool // the remote supports message tracing
+	reportsContent bool // see contentQueues
+	remotePayload  int  // the remote's max_payload; 0 if it is unknown, as on an inbound connection
+	opened         time.Time
+	isolated       bool
+	loopSubject    string
+	entry          *entryElection // nil unless this server belongs to a cluster and the remote is its hub
 
 	established atomic.Bool
 	identity    atomic.Pointer[auth.Identity]

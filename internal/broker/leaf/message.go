@@ -26,9 +26,7 @@ func (c *conn) receive(op *wire.LeafOp) {
 	}
 	m.Subject = cmp.Or(m.Subject, m.To)
 	m.PrivateReply = c.perms.needsPrivateReply(m.Reply) || c.perms.isLocalOnly(m.Reply)
-	for _, q := range op.Queues {
-		m.Queues = append(m.Queues, string(q))
-	}
+	c.setQueues(&m, op.Queues)
 	if m.Resolved == m.To {
 		c.route(&c.out, &m)
 		return
@@ -52,7 +50,11 @@ func (c *conn) authorize(m *broker.Arrival) bool {
 	if p.user.Grants() != nil && p.localReceive.allows(m.To) {
 		v = c.client.Admit(m.Resolved, m.Header, m.Data)
 	}
-	return accept(v) && (v.Decided || p.mayPublish(c.client, m.To, m.Resolved)) && accept(p.receiveKeys.Admit(m.To, m.Header, m.Data))
+	ok := accept(v) && (v.Decided || p.mayPublish(c.client, m.To, m.Resolved)) && accept(p.receiveKeys.Admit(m.To, m.Header, m.Data))
+	if m.OpenReply = v.OpenReply; ok {
+		c.client.Await(m.To, m.Reply, v)
+	}
+	return ok
 }
 
 // route hands a message to the broker. It returns false if a mapping rewrote the subject and nothing subscribes to the
@@ -114,6 +116,9 @@ func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queu
 	data := m.Data
 	if c.remotePayload > 0 && len(hdr)+len(data) > c.remotePayload && c.headers && isReply(subj, m.Reply) {
 		hdr, data = []byte(replyTooLarge), nil
+	}
+	if broker.Opaque(reply, hdr, data) {
+		queues = c.withContent(queues, m.Content)
 	}
 	c.client.SendLeaf(m.Out, subj, reply, queues, hdr, data)
 }

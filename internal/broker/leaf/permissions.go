@@ -60,7 +60,7 @@ func (p *permissions) setLocalSubjects(system bool, sharing APISharing) {
 // maySubscribe reports whether to accept a subscription from the remote server. It is accepted if the remote is allowed
 // to receive some subject that matches the pattern.
 func (p *permissions) maySubscribe(pattern, queue string) bool {
-	if !p.localSend.overlaps(pattern) {
+	if _, reserved := contentNamed(queue); reserved || !p.localSend.overlaps(pattern) {
 		return false
 	}
 	if queue != "" && p.user.CanSubscribe(pattern, "") && !p.user.CanSubscribe(pattern, queue) &&

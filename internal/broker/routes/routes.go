@@ -84,6 +84,7 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	c.Handle(peer.KindLeafURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.leaves, from, b) })
 	c.Handle(peer.KindTraced, r.deliverTraced)
 	c.Tell(traces, true)
+	c.Tell(contentCapability, true)
 	c.Tell(broker.KnowsAddresses, true)
 	c.Tell(leafCapability, true)
 	c.WatchPeers(r.peerChanged)
@@ -348,9 +349,18 @@ func (f *far) forgetLocked() {
 
 // Forward sends a message to the peer. See broker.Remote.
 //
-//	| plain 1 | queues uvarint | account, to, subject, reply, queues..., header, data |
+//	| flags 1 | queues uvarint | account, to, subject, reply, queues..., header, data |
+//
+// Bit 0 of flags is plain. The bits above it hold the broker.Content plus one, or 0 if that is not reported.
 func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, queues []string) {
 	to, reply := f.r.readable(f.server, to), f.r.readable(f.server, m.Reply)
+	var flags byte
+	if broker.Opaque(reply, m.Header, m.Data) && f.r.cluster.Told(f.server, contentCapability) != nil {
+		flags = byte(m.Content+1) << 1
+	}
+	if plain {
+		flags |= 1
+	}
 	kind, origin := peer.KindMessage, m.Origin()
 	if m.Trace != nil {
 		kind = peer.KindTraced
@@ -361,11 +371,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 		if kind != peer.KindMessage {
 			b = appendStrings(b, origin)
 		}
-		var p byte
-		if plain {
-			p = 1
-		}
-		b = binary.AppendUvarint(append(b, p), uint64(len(queues)))
+		b = binary.AppendUvarint(append(b, flags), uint64(len(queues)))
 		b = appendStrings(b, a.Name(), to, m.Subject, reply)
 		b = appendStrings(b, queues...)
 		b = fields.AppendBytes(b, m.Header)
@@ -376,6 +382,9 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 		a.DoubtDeliveries(subj)
 	}
 }
+
+// contentCapability is announced by servers that understand broker.Content and shared addresses.
+const contentCapability = "content"
 
 // leafCapability is announced in the handshake by servers that support leaf connections. Servers without it are not
 // told about subscriptions from leaf nodes, because they would route messages back to the cluster that sent them.
@@ -400,10 +409,14 @@ func (r *Routes) peer(server uint64) msgtrace.Peer {
 // readable returns a reply address in a form that the peer understands. For an older peer, it strips the restriction on
 // who may receive the reply (see broker.Reach), which leaves a plain subject.
 func (r *Routes) readable(server uint64, address string) string {
-	if subj, reach := broker.SplitAddress(address); reach != broker.ReachAll && r.cluster.Told(server, broker.KnowsAddresses) == nil {
+	switch subj, reach := broker.SplitAddress(address); {
+	case reach == broker.ReachAll || r.cluster.Told(server, contentCapability) != nil:
+		return address
+	case r.cluster.Told(server, broker.KnowsAddresses) == nil:
 		return subj
+	default:
+		return broker.Address(subj, reach.Unshared())
 	}
-	return address
 }
 
 // deliver passes a message from a peer to this server's subscribers.
@@ -434,7 +447,11 @@ func (r *Routes) deliverTraced(from uint64, payload []byte) error {
 
 func (r *Routes) deliverFrom(cluster string, tracer *msgtrace.Peer, payload []byte) error {
 	d := fields.Reader{B: payload}
-	plain, queues := d.Byte() == 1, d.Uvarint()
+	flags, queues := d.Byte(), d.Uvarint()
+	plain, from := flags&1 != 0, broker.Source{Cluster: cluster, Content: broker.ContentUnknown}
+	if reported := flags >> 1; reported > 0 {
+		from.Content = min(broker.Content(reported-1), broker.ContentUnknown)
+	}
 	if queues > uint64(len(payload)) {
 		return errMalformed
 	}
@@ -452,9 +469,9 @@ func (r *Routes) deliverFrom(cluster string, tracer *msgtrace.Peer, payload []by
 	}
 	var out broker.Batch
 	if a := r.broker.Account(s[0]); tracer != nil {
-		a.DeliverTraced(&out, *tracer, cluster, s[1], s[2], s[3], header, data, plain, s[4:])
+		a.DeliverTraced(&out, *tracer, from, s[1], s[2], s[3], header, data, plain, s[4:])
 	} else {
-		a.DeliverFrom(&out, cluster, s[1], s[2], s[3], header, data, plain, s[4:])
+		a.DeliverFrom(&out, from, s[1], s[2], s[3], header, data, plain, s[4:])
 	}
 	out.Flush()
 	return nil

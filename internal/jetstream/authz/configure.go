@@ -56,9 +56,9 @@ func (c *Sender) missingOutside(cfg *api.StreamConfig) string {
 			return fmt.Sprintf("may not publish below %q, where stream %s would deliver", e.DeliverPrefix, o.Name)
 		}
 	}
-	bucket, _ := kv.BucketName(cfg.Name)
+	bucket, isBucket := kv.BucketName(cfg.Name)
 	for _, s := range cfg.Subjects {
-		if s != kv.Subject(bucket, ">") && !c.mayCapture(s) {
+		if s != kv.Subject(bucket, ">") && !c.mayCapture(s, isBucket) {
 			return fmt.Sprintf("may not subscribe to all of %q, which the stream would store", s)
 		}
 	}
@@ -89,12 +89,30 @@ func (c *Sender) maySend(pattern string) bool {
 	switch first := subject.Token(pattern, 1); {
 	case c.grants != nil && auth.Governed(pattern):
 		return c.CanPublish(pattern)
+	case c.grants != nil && c.remote == "" && c.in.ImportsAny(pattern, auth.Governed):
+		return false
 	case c.remote == "":
 		return c.CanPublish(pattern) || c.manages() && !c.denied(pattern) && !c.in.Acts(pattern)
 	case first == "*" || first == ">": // It may produce the subject of any bucket.
 		return c.listed(api.Prefix+">") && !c.denied(pattern)
+	case c.Client == nil && !reserved(pattern): // a Link
+		return !slices.ContainsFunc(c.rights.Rules().Publish.Deny, func(denied string) bool { return aimsAt(pattern, denied) })
 	}
 	return c.CanPublish(pattern) || c.manages() && !c.denied(pattern) && !reserved(pattern)
+}
+
+// aimsAt reports whether a republish destination names subjects of a leaf connection's deny entry. "changes.>" does not
+// aim at "*.internal.>": it matches only if a writer on the remote side stores a key that begins with "internal".
+func aimsAt(destination, denied string) bool {
+	if !subject.Overlap(destination, denied) {
+		return false
+	}
+	for i, token := range strings.Split(denied, ".") {
+		if subject.ValidToken(token) && token == subject.Token(destination, i+1) {
+			return true
+		}
+	}
+	return subject.Subset(destination, denied)
 }
 
 // mayDeliver reports whether the sender may make a server deliver messages to a pattern. Subjects that no stream or API
@@ -107,12 +125,14 @@ func (c *Sender) mayDeliver(pattern string) bool {
 }
 
 // mayCapture reports whether the sender may configure a stream to store the messages of a pattern.
-func (c *Sender) mayCapture(pattern string) bool {
+func (c *Sender) mayCapture(pattern string, inBucket bool) bool {
 	switch {
 	case !c.foreign() && c.rights.Filtered(pattern, ""):
 		return false
-	case c.grants != nil:
+	case c.grants != nil && inBucket: // A grant may be the sender's only permission for this stream.
 		return !auth.Governed(pattern) && c.maySubscribe(pattern)
+	case c.grants != nil:
+		return !private(pattern) && !subject.Overlap(pattern, kv.AllBuckets) && !subject.Match(pattern, apiAudit) && !c.in.ImportsAny(pattern, auth.Governed)
 	}
 	return !private(pattern) || c.maySubscribe(pattern) || c.readsAll()
 }
@@ -142,8 +162,9 @@ func private(pattern string) bool {
 }
 
 // Reach returns who may receive the messages that the server sends to the subject to, which the sender has named as the
-// destination of a consumer or a backup. group is the consumer's queue group.
-func (c *Sender) Reach(a *broker.Account, to, group string) broker.Reach {
+// destination of a consumer or a backup. group is the consumer's queue group. screened is true for a backup, and for a
+// consumer of a bucket.
+func (c *Sender) Reach(a *broker.Account, to, group string, screened bool) broker.Reach {
 	switch {
 	case c.relayed && a.Captures(to):
 		return broker.ReachClients
@@ -152,7 +173,8 @@ func (c *Sender) Reach(a *broker.Account, to, group string) broker.Reach {
 			return broker.ReachAll
 		}
 		return broker.ReachClients
-	case c.grants != nil && (private(to) || auth.Governed(to)): // Such a user receives only what is addressed to it.
+	case c.grants != nil && (auth.Governed(to) || a.ImportsAny(to, auth.Governed)):
+	case c.grants != nil && private(to) && (screened || !c.Permissions().ListsSubscription(to, group)):
 	case c.rights.CanPublish(to):
 		return broker.ReachAll
 	case c.rights.AllowsPublish(api.Prefix+">") && !c.rights.DeniesPublish(to):

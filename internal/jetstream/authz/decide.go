@@ -104,7 +104,7 @@ func (c *Sender) namesExtension(r *Request) bool {
 }
 
 // byGrants authorizes a request of a user with grants. Either a grant or an entry of the allow list permits a request,
-// and any denial overrides both.
+// and any denial overrides both. With exclusive grants, the allow list permits nothing in a bucket.
 func (c *Sender) byGrants(r *Request) *api.Error {
 	if r.kind == &put {
 		if !c.CanPublish(r.subject) {
@@ -122,12 +122,12 @@ func (c *Sender) byGrants(r *Request) *api.Error {
 	}
 	listed := c.rights.HasAllowList() && c.listed(r.subject) && c.bySubjects(r) == nil
 	switch {
-	case r.extent == account, listed && r.bucket == "":
+	case r.extent == account, listed && r.bucket == "" && (r.extent != listing || c.rights.OpensBuckets()):
 	case r.extent == listing:
 		r.Buckets = append(r.Buckets, c.grants)
-		r.OnlyBuckets = r.OnlyBuckets || c.rights.HasAllowList()
+		r.OnlyBuckets = r.OnlyBuckets || c.rights.HasAllowList() && !listed
 	case r.bucket != "":
-		return c.inBucket(r, listed)
+		return c.inBucket(r, listed && c.rights.OpensBuckets())
 	case r.extent == operator || c.rights.HasAllowList():
 		return api.ErrKeysDenied.With(fmt.Sprintf("the user has no permission for %q", r.subject))
 	}

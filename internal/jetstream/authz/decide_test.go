@@ -134,7 +134,7 @@ func TestRestrictionFailsClosed(t *testing.T) {
 	if r, _ := Parse(api.Prefix+"STREAM.RESTORE.KV_b", nil, (&Restriction{Declare: true}).Wrap(nil)); r.Declare {
 		t.Error("a restore passes for a declaration")
 	}
-	if _, x := Unwrap([]byte("{}" + restrictionMark + "{")); x.Reads("$KV.b.k") || x.Lists("KV_b") || x.Owns(new(api.ConsumerConfig)) {
+	if _, x := Unwrap([]byte("{}" + restrictionMark + "{")); x.Reads("$KV.b.k") || x.Lists("KV_b") || x.Owner == "" {
 		t.Errorf("a malformed restriction permits something: %+v", x)
 	}
 }
@@ -183,14 +183,12 @@ func TestUncheckedLeaf(t *testing.T) {
 	}
 }
 
-func TestRemovalEventsNameOnlyReadableKeys(t *testing.T) {
-	c := clientWith(t, nil, "allow:read:b:a.>")
-	for _, why := range []broker.Interested{broker.ByAddress, broker.ByConsumer} {
-		for key, want := range map[string]bool{"a.1": true, "secret": false} {
-			m := &broker.Msg{Subject: "_INBOX.x", Header: header.Status("100 " + api.RemovalsDescription), Data: []byte(`{"erased":[{"subject":"$KV.b.` + key + `"}]}`)}
-			if (Guard{}).Shows(c, m, why) != want {
-				t.Errorf("the event for %s is shown (%v): %v", key, why, !want)
-			}
+func TestLinkRefusesOnlyRepublishingAtDeniedSubjects(t *testing.T) {
+	l := NewLink(broker.New().Account("$G"), []string{"*.internal.>", "$JS.hub.API.$KV.prices.>"})
+	for to, refused := range map[string]bool{"changes.>": false, "changes.b.>": false, "app.internal.>": true, "$KV.prices.>": true, ">": true} {
+		body := `{"subjects":["$KV.b.>"],"republish":{"src":"$KV.b.>","dest":"` + to + `"}}`
+		if got := l.Admit("$JS.hub.API.STREAM.CREATE.KV_b", nil, []byte(body)).Refused; got != refused {
+			t.Errorf("%s: refused is %t", to, got)
 		}
 	}
 }

@@ -295,7 +295,7 @@ func (c *flowCheck) checkStore(pattern, setting string) string {
 // administrator needs no publish permission, nor does the creator, whose stream has no messages to overwrite. Deny
 // entries still apply to both, and so do permissions that limit the user to some of the bucket's keys.
 func (c *flowCheck) mayStore(pattern string) bool {
-	return c.by.CanPublish(pattern) || (c.creates || c.by.manages()) && !c.by.forbidden(pattern) &&
+	return c.by.CanPublish(pattern) || (c.creates || c.by.manages() && (c.bucket == "" || !c.by.exclusive())) && !c.by.forbidden(pattern) &&
 		(c.bucket == "" || !subject.Overlap(pattern, c.keys) || !c.namesKeys())
 }
 

@@ -1,20 +1,14 @@
 package authz
 
 import (
-	"bytes"
 	"encoding/json"
-	"slices"
 	"strings"
 	"unicode"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
-	"github.com/cleatkv/cleat/internal/auth/grant"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/header"
-	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Guard implements broker.Guard. It runs on the server that a client is connected to, and makes the checks that the
@@ -22,23 +16,48 @@ import (
 // requests to other domains.
 type Guard struct {
 	Domain string // this server's JetStream domain
+
+	// Users looks up a configured user; see auth.Authenticator.Lookup. It may be nil.
+	Users func(account, user string) (p *auth.Permissions, gone bool)
 }
 
 // Admit authorizes a message before it is routed.
 func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.Verdict) {
 	by := clientIn(c, c.Account(), g.Domain)
-	if by.grants == nil && (!strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix)) {
-		return v
-	}
-	r, ok := Parse(subj, hdr, body)
-	if !ok && by.grants != nil { // Follow imports, because a grant applies to a bucket under any prefix that the account imports it with.
-		if there, name := by.in.ImportedAs(subj); there != nil {
-			by.in = there
-			r, ok = Parse(name, hdr, body)
+	name := subj
+	switch {
+	case by.grants == nil:
+		if !strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix) {
+			return v
+		}
+	case strings.HasPrefix(subj, "$KV."):
+		if len(hdr) == 0 && by.CanPublish(subj) {
+			return broker.Verdict{Decided: true, Data: body}
+		}
+	case !isJetStream(subj): // Follow imports, because a grant applies to a bucket under any prefix that the account imports it with.
+		if by.in, name = by.in.ImportedAs(subj); by.in == nil || !isJetStream(name) {
+			return broker.Verdict{OpenReply: !resemblesRequest(name)}
 		}
 	}
+	return admitRequest(by, subj, name, hdr, body)
+}
+
+func isJetStream(subj string) bool {
+	if !strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix) {
+		return strings.HasPrefix(subj, "$KV.") || strings.HasPrefix(subj, api.Prefix)
+	}
+	_, ok := Parse(subj, nil, nil)
+	return ok
+}
+
+// admitRequest is Admit for a message to JetStream. name is its subject in the account that serves it.
+func admitRequest(by Sender, subj, name string, hdr, body []byte) (v broker.Verdict) {
+	r, ok := Parse(name, hdr, body)
 	if !ok {
 		return v
+	}
+	if r.bucket == "" && r.kind != nil && r.kind.owned && r.kind.reply == statusReply {
+		return broker.Verdict{OpenReply: true} // A fetch or acknowledgement in another stream needs only its subject.
 	}
 	if r.prefix != "" && (r.prefix != api.Prefix || !by.foreign() && r.leavesSettings() && by.in.ServedByLeaf(subj)) {
 		by.remote = r.prefix
@@ -52,21 +71,29 @@ func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.
 		}
 		return v
 	}
+	elsewhere := by.remote != "" || by.foreign() || r.deliverTo != "" && by.in.Imported(subj)
 	switch {
-	case r.deliverTo == "" || by.remote == "" && !by.foreign() && !by.in.Imported(subj):
-	case r.consumer != nil:
+	case r.deliverTo == "" || by.grants == nil:
+	case r.consumer != nil && elsewhere:
 		v.Deliveries = r.deliverTo
-	case auth.IsInbox(r.deliverTo) && by.readsBucket(r.stream): // a snapshot
-		v.Deliveries, r.NameChunks = r.deliverTo, true
+	case r.consumer == nil && (elsewhere || !private(r.deliverTo)): // a snapshot that is not addressed to the user
+		// nats-server rejects NameChunks, so only the snapshot of a bucket to an inbox insists on it.
+		v.Deliveries, r.NameChunks = r.deliverTo, r.bucket != "" && (!elsewhere || auth.IsInbox(r.deliverTo))
+		v.BareChunk = !r.NameChunks
 	}
 	v.Decided, v.Header, v.Data = true, r.Header, r.Wrap(r.Body)
 	return v
 }
 
-// readsBucket reports whether the stream is a bucket, and the sender's grants let it read all of its keys.
-func (c *Sender) readsBucket(stream string) bool {
-	bucket, ok := kv.BucketName(stream)
-	return ok && c.grants != nil && c.keys(grant.Read, bucket).Covers(">")
+// resemblesRequest reports whether a subject could be a JetStream request under a prefix that only another cluster maps.
+func resemblesRequest(subj string) bool {
+	for token := range strings.SplitSeq(subj, ".") {
+		switch token {
+		case "STREAM", "CONSUMER", "DIRECT", "CLEAT", "INFO", "$SYS":
+			return true
+		}
+	}
+	return false
 }
 
 // leavesSettings reports whether the request has checks on its body or keys that the handling server makes only if it
@@ -94,64 +121,3 @@ func Status(err *api.Error) []byte {
 	}, err.Description)
 	return header.Status("403 " + printable)
 }
-
-// Shows reports whether a user with grants may receive a message that its subscription matched.
-func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) bool {
-	by := clientIn(c, c.Account(), g.Domain)
-	if name, delivered := deliveredBy(m.Reply); delivered {
-		// Check every delivery, because the grants may have changed since the consumer was created, or its server may
-		// not have applied the restriction.
-		bucket, ok := kv.BucketName(name)
-		return ok && by.watches(bucket, m.Subject) || !ok && (why == broker.ByAddress || why == broker.BySubscription)
-	}
-	switch {
-	case (why == broker.ByAddress || why == broker.ByConsumer) && isRemovalEvent(m.Header):
-		var events api.RemovalEvents
-		return json.Unmarshal(m.Data, &events) == nil &&
-			!slices.ContainsFunc(events.Erased, func(e api.Erased) bool { return !by.watches(subject.Token(e.Subject, 2), e.Subject) })
-	case why == broker.ByAddress:
-		return true
-	case why != broker.BySubscription && strings.HasPrefix(m.Reply, "$JS.SNAPSHOT.ACK."): // a snapshot chunk; the next token is its stream
-		return by.readsBucket(subject.Token(m.Reply, 4))
-	case why == broker.ByConsumer: // a heartbeat, a flow control request or the end of a snapshot
-		_, isStatus := header.CutStatus(m.Header)
-		return isStatus && len(m.Data) == 0
-	case why == broker.ByRequest: // The user may have chosen another user's inbox as its reply subject, so hide JetStream's replies.
-		return !header.Has(m.Header, stream.HdrSubject) && !bytes.HasPrefix(m.Data, []byte(`{"type":"io.nats.jetstream.api.`))
-	case strings.HasPrefix(m.Subject, "$KV."):
-		return by.keys(grant.Read, subject.Token(m.Subject, 2)).Has(m.Subject)
-	}
-	// The API audit advisory is hidden because it contains other users' requests.
-	return !private(m.Subject) && m.Subject != "$JS.EVENT.ADVISORY.API"
-}
-
-func isRemovalEvent(hdr []byte) bool {
-	status, ok := header.CutStatus(hdr)
-	return ok && bytes.HasPrefix(status, []byte("100 "+api.RemovalsDescription))
-}
-
-// deliveredBy returns the name of the stream if reply is the acknowledgement subject of a consumer's delivery.
-func deliveredBy(reply string) (name string, ok bool) {
-	if !strings.HasPrefix(reply, broker.AckPrefix) {
-		return "", false
-	}
-	return subject.Token(withoutDomain(reply[len("$JS."):]), 2), true
-}
-
-// watches reports whether a user with grants may receive a key from a consumer.
-func (c *Sender) watches(bucket, subj string) bool {
-	keys := c.keys(grant.Read, bucket)
-	if keys.Has(subj) {
-		return true
-	}
-	if keys.Denies(subj) || !c.rights.HasAllowList() {
-		return false
-	}
-	name := kv.StreamName(bucket)
-	allowed := func(request string) bool {
-		return mentions(c.rights, api.Prefix+request) || mentions(c.rights, "$JS.*.API."+request)
-	}
-	return slices.ContainsFunc([]string{"CONSUMER.CREATE." + name, "CONSUMER.CREATE." + name + ".>", "CONSUMER.*.*." + name + ".*"}, allowed)
-}
-
-func mentions(p *auth.Permissions, pattern string) bool { return !p.PublishWithin(pattern).Empty() }

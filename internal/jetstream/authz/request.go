@@ -232,6 +232,9 @@ func (r *Request) declare(list []kind, subj string) {
 	r.setFilters(filter)
 }
 
+// Stream returns the name of the stream that the request is about, or "".
+func (r *Request) Stream() string { return r.stream }
+
 // Declared reports whether the request is of a known kind.
 func (r *Request) Declared() bool { return r.kind != nil }
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth/grant"
-	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -97,11 +96,6 @@ func (x *Restriction) Lists(name string) bool {
 	return !slices.ContainsFunc(x.Buckets, func(l grant.List) bool { return !l.Opens(bucket) })
 }
 
-// Owns reports whether the request may see and use the consumer.
-func (x *Restriction) Owns(cfg *api.ConsumerConfig) bool {
-	return x.Owner == "" || x.Owner == cfg.Metadata[api.MetadataOwner]
-}
-
 // NotOwner returns the error for a request about another user's consumer.
 func NotOwner(name, consumer string) *api.Error {
 	bucket, _ := kv.BucketName(name)
@@ -131,12 +125,6 @@ const (
 // scope, which means all keys.
 func ScopeIn(hdr []byte) subject.Scope {
 	return subject.Scope(header.Get(hdr, HeaderScope)).FirstClause()
-}
-
-// MayUse reports whether the sender of a pull request, acknowledgement or flow control reply may use the consumer.
-func MayUse(m *broker.Msg, config func() api.ConsumerConfig) bool {
-	owner := header.Get(m.Header, headerOwner)
-	return len(owner) == 0 || string(owner) == config().Metadata[api.MetadataOwner]
 }
 
 // NeedsDirect reports whether the request is permitted only if the bucket allows direct gets.

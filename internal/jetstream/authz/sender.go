@@ -13,7 +13,6 @@ package authz
 
 import (
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -34,6 +33,7 @@ type Sender struct {
 	*broker.Client                   // nil if the server sent the message, or if it is checked for a Link
 	rights         *auth.Permissions // subject permissions, without the grants
 	grants         grant.List
+	granted        *grant.Index    // of grants
 	in             *broker.Account // where the message arrived
 	domain         string          // this server's JetStream domain
 
@@ -62,8 +62,13 @@ func (s Server) SenderOf(m *broker.Msg) Sender {
 }
 
 func clientIn(c *broker.Client, a *broker.Account, domain string) Sender {
-	p := c.Permissions()
-	return Sender{Client: c, rights: p.Lists(), grants: p.Grants(), in: a, domain: domain}
+	s := senderWith(c.Permissions(), a, domain)
+	s.Client = c
+	return s
+}
+
+func senderWith(p *auth.Permissions, a *broker.Account, domain string) Sender {
+	return Sender{rights: p.Lists(), grants: p.Grants(), granted: p.Granted(), in: a, domain: domain}
 }
 
 // Restricted reports whether anything limits the sender.
@@ -72,14 +77,12 @@ func (c *Sender) Restricted() bool { return c.rights != nil || c.relayed || c.fo
 // foreign reports whether the client belongs to another account, so that exports and imports limit it.
 func (c *Sender) foreign() bool { return c.Client != nil && c.Account() != c.in }
 
+// exclusive reports whether only grants open buckets to the sender.
+func (c *Sender) exclusive() bool { return c.grants != nil && c.rights.Rules().Exclusive }
+
 // route returns a copy of the sender without permissions or grants, which only the imports on its path restrict.
 func (c *Sender) route() *Sender {
 	return &Sender{Client: c.Client, in: c.in, domain: c.domain, remote: c.remote}
-}
-
-// owner identifies the sender's user as the owner of consumers.
-func (c *Sender) owner() string {
-	return strconv.Quote(c.domain + "/" + c.Account().Name() + "/" + c.User())
 }
 
 // names returns a pattern as the sender's permissions name it. alias differs from name only for a leaf connection,
@@ -164,14 +167,14 @@ func (c *Sender) listedWithin(pattern string) (s subject.Selection) {
 // keys returns the subjects of a bucket on which a sender with grants may perform an action. The deny entries of the
 // subject permissions also override grants.
 func (c *Sender) keys(action grant.Action, bucket string) subject.Selection {
-	keys := c.grants.Keys(action, bucket)
+	keys := c.granted.Keys(action, bucket).Selection
 	if !kv.ValidBucket(bucket) || !c.foreign() && !c.rights.MentionsBuckets() {
 		return keys
 	}
 	switch all := kv.Subject(bucket, ">"); action {
 	case grant.Write:
 		listed := c.listedWithin(all)
-		if keys.Deny = append(keys.Deny, listed.Deny...); c.rights.HasAllowList() {
+		if keys.Deny = append(keys.Deny, listed.Deny...); c.rights.OpensBuckets() {
 			keys.Allow = append(keys.Allow, listed.Allow...)
 		}
 		if route := c.route(); !route.listed(all) {
@@ -186,12 +189,24 @@ func (c *Sender) keys(action grant.Action, bucket string) subject.Selection {
 	return keys
 }
 
+// may is keys(action, bucket).Has for a literal subject. It does not allocate if a grant alone decides.
+func (c *Sender) may(action grant.Action, bucket, subj string) bool {
+	return !c.foreign() && !c.rights.DeniesBuckets() && c.granted.Keys(action, bucket).Has(subj) || c.keys(action, bucket).Has(subj)
+}
+
 // CanPublish reports whether the sender could itself publish to all subjects of a pattern.
 func (c *Sender) CanPublish(pattern string) bool {
 	if c.grants == nil || !auth.Governed(pattern) {
 		return c.listed(pattern)
 	}
-	return strings.HasPrefix(pattern, "$KV.") && subject.Valid(pattern) && c.keys(grant.Write, subject.Token(pattern, 2)).Covers(pattern)
+	switch bucket := subject.Token(pattern, 2); {
+	case !strings.HasPrefix(pattern, "$KV.") || !subject.Valid(pattern):
+		return false
+	case subject.HasWildcard(pattern):
+		return c.keys(grant.Write, bucket).Covers(pattern)
+	default:
+		return c.may(grant.Write, bucket, pattern)
+	}
 }
 
 // forbidden reports whether a deny entry or a denying grant matches any subject of a pattern.
@@ -226,7 +241,7 @@ func (c *Sender) MayRead(o *api.StreamSource, filter string) bool {
 	_, _, isAPI := cutAPI(o.API() + ".")
 	keys := c.keys(grant.Read, bucket)
 	return isAPI && o.Consumer == nil && keys.Covers(filter) && c.route().listedRead(o, filter) ||
-		c.rights.HasAllowList() && c.listedRead(o, filter) && !keys.Denies(filter) && (o.Consumer == nil || len(keys.Deny) == 0)
+		c.rights.OpensBuckets() && c.listedRead(o, filter) && !keys.Denies(filter) && (o.Consumer == nil || len(keys.Deny) == 0)
 }
 
 func (c *Sender) listedRead(o *api.StreamSource, filter string) bool {

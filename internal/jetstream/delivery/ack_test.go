@@ -74,7 +74,7 @@ func TestPullBeforeInterest(t *testing.T) {
 	g.durable("d")
 	g.put("k")
 	var out broker.Batch
-	if g.account.DeliverFrom(&out, "hub", "$JS.API.CONSUMER.MSG.NEXT.KV_b.d", "$JS.API.CONSUMER.MSG.NEXT.KV_b.d", "P.far", nil,
+	if g.account.DeliverFrom(&out, broker.Source{Cluster: "hub"}, "$JS.API.CONSUMER.MSG.NEXT.KV_b.d", "$JS.API.CONSUMER.MSG.NEXT.KV_b.d", "P.far", nil,
 		[]byte(`{"batch":1,"expires":5000000000}`), true, nil) == 0 {
 		t.Fatal("no subscriber for pull requests")
 	}

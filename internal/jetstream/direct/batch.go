@@ -61,7 +61,7 @@ func (s *sequence) send(msg *storage.Message) (more bool) {
 		s.pending--
 	}
 	if s.req.NoHeaders && len(s.req.MultiLast) == 0 {
-		s.d.opts.Account.Publish(s.out, s.reply, "", nil, msg.Data)
+		s.d.opts.Account.PublishPrivate(s.out, s.reply, "", nil, msg.Data)
 	} else {
 		s.message(msg, func(h []byte) []byte {
 			h = header.AppendUint(h, stream.HdrNumPending, s.pending)

@@ -206,7 +206,7 @@ func (w *answer) one(msg *storage.Message, ok bool, err error, noHeaders bool) {
 		w.status(statusNotFound)
 	case noHeaders:
 		w.done(opstats.OK)
-		w.d.opts.Account.Publish(w.out, w.reply, "", nil, msg.Data)
+		w.d.opts.Account.PublishPrivate(w.out, w.reply, "", nil, msg.Data)
 	default:
 		w.done(opstats.OK)
 		w.message(msg, nil)

@@ -64,8 +64,10 @@ func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string, extended bool)
 		by := h.opts.Server.SenderOf(m)
 		switch scope, local := by.Writable(bucket).And(authz.ScopeIn(m.Header)), h.stream.Machine(); {
 		case scope == "":
-		case h.opts.Understands(meta.FormatLeaseScopes):
+		case h.opts.Understands(meta.FormatOrigins):
 			block = stream.WithLeaseScope(block, id, scope)
+		case h.opts.Understands(meta.FormatLeaseScopes):
+			block = stream.WithLeaseScope(block, id, scope.CaseSensitive())
 		// Before cluster format meta.FormatLeaseScopes (9), the Raft command cannot carry the sender's key permissions.
 		// They can only be checked here, against the local replica if there is one.
 		case local != nil && !local.Leases().Usable(id, scope):

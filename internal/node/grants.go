@@ -1,0 +1,142 @@
+package node
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
+)
+
+// Warnings returns what the configuration check, the start-up and a reload report about a valid configuration.
+func Warnings(c *config.Config) []string {
+	all := slices.Concat(c.Warnings, c.CertificateWarnings(time.Now()))
+	for _, u := range c.AllUsers() {
+		if entries := authz.EntriesBeyondGrants(userRules(u)); len(entries) > 0 && !c.ExclusiveGrants {
+			all = append(all, beyondGrants(cmp.Or(u.Name, u.NKey), entries))
+		}
+	}
+	return all
+}
+
+func beyondGrants(user string, entries []string) string {
+	return fmt.Sprintf("user %q may publish to %q, which opens buckets beyond its grants; narrow that permission, or set kv { exclusive_grants: true }", user, entries)
+}
+
+func (n *node) lookUpUser(account, user string) (p *auth.Permissions, gone bool) {
+	return n.front.Users().Lookup(account, user)
+}
+
+const (
+	reviewEvery    = time.Second // logins are reviewed in batches, because a review visits every consumer
+	reviewUsersMax = 16 << 10    // the users whose last permissions are remembered
+)
+
+// grantReviews tracks whose grants have changed. A reload changes those of configured users. Those in a JWT become known
+// only when the user logs in.
+type grantReviews struct {
+	mu      sync.Mutex
+	known   map[reviewedUser][2]*auth.Permissions // the last two versions, because an old and a new JWT can both be in use
+	pending map[reviewedUser]*authz.Review
+}
+
+type reviewedUser struct {
+	account *broker.Account
+	name    string
+}
+
+// login implements broker.Broker.Granted.
+func (g *grantReviews) login(a *broker.Account, id broker.Identity) {
+	p := id.Permissions
+	u, digest := reviewedUser{a, cmp.Or(p.Rules().Owner, id.User)}, p.Digest()
+	g.mu.Lock()
+	known := g.known[u]
+	g.mu.Unlock()
+	if !slices.ContainsFunc(known[:], func(old *auth.Permissions) bool {
+		return old.Digest() == digest && old.OpensBuckets() == p.OpensBuckets()
+	}) {
+		g.add(u, p)
+	}
+}
+
+// add queues the review of a user who has grants, or had them.
+func (g *grantReviews) add(u reviewedUser, p *auth.Permissions) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	before := g.known[u][0]
+	if queued := g.pending[u]; queued != nil {
+		before = queued.Before
+	}
+	if p.Grants() == nil && before.Grants() == nil {
+		return
+	}
+	if g.known == nil || len(g.known) >= reviewUsersMax {
+		g.known = make(map[reviewedUser][2]*auth.Permissions)
+	}
+	if g.pending == nil {
+		g.pending = make(map[reviewedUser]*authz.Review)
+	}
+	g.known[u], g.pending[u] = [2]*auth.Permissions{p, before}, &authz.Review{Account: u.account, User: u.name, Now: p, Before: before}
+}
+
+func (g *grantReviews) take() []*authz.Review {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	all := slices.Collect(maps.Values(g.pending))
+	g.pending = nil
+	return all
+}
+
+// reviewGrants reviews the configured users once the server is serving, and then the users who log in.
+func (n *node) reviewGrants() error {
+	stop, stopped := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		serving, tick := n.serving, time.Tick(reviewEvery)
+		for {
+			select {
+			case <-serving:
+				serving = nil
+				n.reviewConfiguredUsers()
+			case <-tick:
+				n.runReviews()
+			case <-stop:
+				return
+			}
+		}
+	}()
+	n.onStop(func() error { close(stop); <-stopped; return nil })
+	return nil
+}
+
+func (n *node) reviewConfiguredUsers() {
+	for _, u := range n.cfg.Load().AllUsers() {
+		account, name := cmp.Or(u.Account, auth.GlobalAccount), cmp.Or(u.Name, u.NKey)
+		if p, _ := n.lookUpUser(account, name); p != nil || n.cfg.Load().Auth.Callout == nil {
+			n.reviews.add(reviewedUser{n.broker.Account(account), name}, p)
+		}
+	}
+	n.runReviews()
+}
+
+func (n *node) runReviews() {
+	all := n.reviews.take()
+	for _, r := range all {
+		r.Domain = n.cfg.Load().JetStream.Domain
+		if configured, _ := n.lookUpUser(r.Account.Name(), r.User); configured != nil {
+			continue // See Warnings.
+		}
+		if entries := authz.EntriesBeyondGrants(r.Now.Rules()); len(entries) > 0 {
+			n.log.Warn(beyondGrants(r.User, entries))
+		}
+	}
+	if len(all) > 0 && n.streams != nil {
+		n.streams.ReviewGrants(all)
+	}
+}
