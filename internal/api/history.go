@@ -125,3 +125,17 @@ type Lineage struct {
 	Revision uint64                    `json:"revision"`          // the last one of History in the backup
 	Sources  map[string]SourcePosition `json:"sources,omitempty"` // by StreamSource.Key
 }
+
+// OriginUnknown is the SourcePosition.Origin of a position that was derived from the copied messages.
+const OriginUnknown = 1
+
+// OriginState is what a stream reports to a mirror or source that starts to read it.
+type OriginState struct {
+	History *History  `json:"history"`
+	Created time.Time `json:"created"`
+	LastSeq uint64    `json:"last_seq"`
+	Copy    bool      `json:"copy,omitempty"` // it is a mirror or is being migrated, so it may be behind without a loss
+}
+
+// MirrorDiverged is part of the error of a mirror that has stopped, because it holds writes that its origin has lost.
+const MirrorDiverged = "the mirror and its origin have diverged"

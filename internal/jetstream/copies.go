@@ -20,6 +20,18 @@ func (c consumerCall) identify(cs *cluster.Stream) {
 	c.head = header.Add(nil, mirror.HdrIdentity, api.ShortHash(created))
 }
 
+// originState returns what the reply about a consumer tells a mirror or source, or nil if it is another kind of consumer.
+func (c consumerCall) originState(info *api.ConsumerInfo) *api.OriginState {
+	cs := c.svc.cluster.Stream(c.account.broker.Name(), info.Stream)
+	if cs == nil || !info.Config.Direct && !info.Config.Sourcing && info.Config.AckPolicy != api.AckFlowControl {
+		return nil
+	}
+	if m := cs.Machine(); m != nil {
+		return m.OriginState()
+	}
+	return nil
+}
+
 // forCopy adjusts the configuration of a consumer that a mirror or source creates to read this stream. On a work queue
 // or interest stream, the consumer is made durable and flow control replies act as acknowledgements, so no message is
 // lost while the mirror or source is offline. On other streams, the consumer is ephemeral and gets a new name each
@@ -74,6 +86,10 @@ func (c streamCall) page() {
 			}
 			c.respond(r)
 		})
+	}
+	if q.State {
+		c.read(cs, func(*stream.Stream) { give() })
+		return
 	}
 	c.retry(time.Now().Add(mirror.PageWait), give, func() bool {
 		ready := q.Ready(m)

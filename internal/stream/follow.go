@@ -109,3 +109,15 @@ func (s *Stream) Abandoned(revision uint64) bool {
 	}
 	return h != nil && h.Abandoned(revision)
 }
+
+// OriginState describes the stream to a mirror or source. It returns nil before the first configuration. The history
+// covers every message that was read before the call.
+func (s *Stream) OriginState() *api.OriginState {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	cfg := s.Config()
+	if cfg == nil {
+		return nil
+	}
+	return &api.OriginState{History: s.History(), Created: s.Created(), LastSeq: s.engine.State().LastSeq, Copy: cfg.Mirror != nil || cfg.Restoring()}
+}

@@ -54,6 +54,8 @@ type copier struct {
 	current uint64        // the origin's last sequence when the copier last caught up
 	units   assembler     // of a mirror
 	buf     []byte
+	read    chan error // the outcome of a pending read index; see localOrigin.state
+	resumption
 
 	mu struct {
 		sync.Mutex
@@ -203,18 +205,50 @@ func (c *copier) turn() (next, *api.Error) {
 	if err != nil {
 		return retry, err
 	}
-	if needsAlign, ready := c.ready(group); !ready || needsAlign {
-		return retry, nil
+	if group != c.group {
+		c.recheck()
+		c.notBefore = time.Time{}
 	}
-	if failed == nil && c.mirror && known != 0 && known != c.group {
-		return retry, stream.ErrOriginReplaced
+	if !c.records && c.to.svc.cluster.Understands(meta.FormatHistories) {
+		c.records, c.aligned = true, false
+	}
+	if needsAlign, ready := c.ready(group); !ready || needsAlign || time.Now().Before(c.notBefore) {
+		return retry, c.standingError()
 	}
 	if failed == nil && !c.aligned {
 		failed = c.align(target, from)
 	}
-	if failed != nil {
+	switch {
+	case errors.Is(failed, errAgain):
+		return next{kind: nextNow}, c.standingError()
+	case errors.Is(failed, errNotYet):
+		return next{after: copyHeartbeat}, c.standingError()
+	case failed != nil:
 		return retry, unreadable(failed)
 	}
+	// A position of 0 is recorded only with the first copy. Until then, a restore may replace an empty origin.
+	if c.follow != nil && c.follow.Seq > 0 {
+		c.record()
+	}
+	if c.following = c.following && !c.quiet(); c.following {
+		return next{after: copyHeartbeat}, nil
+	}
+	return c.copyPages(target, from)
+}
+
+// standingError returns the last error if the copier has not passed the check of its origin since.
+func (c *copier) standingError() *api.Error {
+	if c.checked {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.err
+}
+
+// copyPages is the part of a turn that copies.
+func (c *copier) copyPages(target *stream.Stream, from originReader) (next, *api.Error) {
+	retry := next{kind: nextRetry, after: copyRetry}
 	c.settle(from)
 	for pages := 0; c.hasRoom(); pages++ {
 		if pages == turnPagesMax {
@@ -223,6 +257,16 @@ func (c *copier) turn() (next, *api.Error) {
 		pg, err := from.page(c.filters, c.next)
 		if err != nil {
 			return retry, unreadable(err)
+		}
+		if c.interrupted(&pg) {
+			if c.recheck(); pg.reconnected {
+				return next{kind: nextNow}, nil
+			}
+			return retry, nil // The replica may be behind the one that reported the history.
+		}
+		if c.follow != nil && (len(pg.msgs) > 0 || c.mirror && pg.through >= c.next) {
+			c.record()
+			break
 		}
 		c.report(nil) // The next page may take long.
 		if far, ok := from.(*remoteOrigin); ok {
@@ -330,6 +374,9 @@ func (c *copier) find(known uint64) (uint64, originReader, *api.Error) {
 	if cs == nil {
 		return 0, nil, api.ErrStreamNotFound
 	}
+	if cs.Config().Incomplete() {
+		return 0, nil, errOriginRestoring
+	}
 	if needsConsumer(cs) {
 		if o == nil {
 			o = &pushedOrigin{c: c, wake: c.kick, local: cs}
@@ -363,7 +410,10 @@ func (c *copier) ready(group uint64) (needsAlign, ready bool) {
 
 // align sets the position from which copying continues.
 func (c *copier) align(target *stream.Stream, from originReader) error {
-	seq, err := c.position(target, c.group)
+	if c.following { // Its outcome is unknown.
+		c.following, c.checked = false, false
+	}
+	seq, err := c.resume(target, from)
 	if err != nil {
 		return err
 	}
@@ -380,7 +430,9 @@ func (c *copier) align(target *stream.Stream, from originReader) error {
 		if err != nil {
 			return err
 		}
-		c.next = copied + 1
+		if c.next = copied + 1; c.follow != nil {
+			c.prev, c.follow.Seq = copied, copied
+		}
 	}
 	if seq == 0 {
 		c.next = max(c.next, c.source.OptStartSeq)
@@ -397,7 +449,7 @@ func (c *copier) align(target *stream.Stream, from originReader) error {
 	if st := target.State(); st.Msgs > 0 && st.Msgs < st.LastSeq {
 		c.skipped(st.LastSeq) // Gaps are not recorded, so an earlier copier may have left one unchecked.
 	}
-	c.aligned = true
+	c.aligned, c.checked, c.pause = true, true, 0
 	return nil
 }
 

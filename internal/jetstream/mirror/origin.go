@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -19,6 +20,9 @@ type originReader interface {
 	// page returns the next messages that match the filters, starting at a sequence.
 	page(filters []string, from uint64) (page, error)
 	seqAtTime(t time.Time) (uint64, error)
+	// state describes the origin with every acknowledged write, or returns nil if its server cannot. start is the
+	// sequence of the next page. It is 0 if nothing was copied yet, and a stale answer is then enough.
+	state(start uint64) (*api.OriginState, error)
 	// idle is how long to wait after an empty page.
 	idle() time.Duration
 	// settled reports the copier's progress to the reader. stored is the last origin sequence that the destination has
@@ -34,6 +38,9 @@ type page struct {
 	newest  uint64 // the origin had nothing after this message when it sent it; 0 if there is no such message
 	pending uint64 // the messages after through; only a remoteOrigin counts them
 	blocked bool   // the origin sends no more until further messages are acknowledged
+
+	history     string // the id of the origin's history; "" if unknown
+	reconnected bool   // the page is empty, and the origin may have restarted since the previous one
 }
 
 func bySeq(m storage.Message, seq uint64) int { return cmp.Compare(m.Seq, seq) }
@@ -47,10 +54,49 @@ const (
 // localOrigin reads a local replica of the origin, which wakes the copier when it changes.
 type localOrigin struct {
 	*stream.Stream
-	keysOnly bool // messages have only their sequence
+	detail detail
+
+	// Only a copier's reader has these.
+	group  *cluster.Stream
+	copier *copier
 }
 
-func (o localOrigin) page(filters []string, from uint64) (pg page, err error) {
+func (o localOrigin) state(start uint64) (*api.OriginState, error) {
+	if c := o.copier; start > 0 {
+		if c.read == nil {
+			read := make(chan error, 1)
+			c.read = read
+			o.group.ReadKey("", func(err error) {
+				read <- err
+				if err == nil {
+					c.kick()
+				}
+			})
+		}
+		select {
+		case err := <-c.read:
+			if c.read = nil; err != nil {
+				return nil, errOriginSilent
+			}
+		default:
+			return nil, errNotYet
+		}
+	}
+	if state := o.OriginState(); state != nil {
+		return state, nil
+	}
+	return nil, errNotYet
+}
+
+func (o localOrigin) page(filters []string, from uint64) (page, error) {
+	pg, err := o.messages(filters, from)
+	if state := o.OriginState(); state != nil {
+		pg.history = state.History.ID
+	}
+	return pg, err
+}
+
+func (o localOrigin) messages(filters []string, from uint64) (pg page, err error) {
 	last := o.State().LastSeq // Read first, because later messages belong to the next page.
 	for size := 0; len(pg.msgs) < pageMsgsMax && size < pageBytesMax; {
 		m, ok, err := o.next(filters, from)
@@ -72,8 +118,11 @@ func (o localOrigin) page(filters []string, from uint64) (pg page, err error) {
 }
 
 func (o localOrigin) next(filters []string, from uint64) (m storage.Message, ok bool, err error) {
-	if !o.keysOnly {
-		return o.NextOf(filters, from)
+	if o.detail != sequencesOnly {
+		if m, ok, err = o.NextOf(filters, from); o.detail == withoutValues {
+			m.Header, m.Data = slices.Clone(m.Header), nil // The header may share the value's memory.
+		}
+		return m, ok, err
 	}
 	m.Seq, ok, err = o.NextSeq(filters, from)
 	return m, ok, err
@@ -92,7 +141,7 @@ type remoteOrigin struct {
 	backlog backlog       // maintained by the copier
 	copier  *copier       // whose turns make the requests; nil for a pruner, which has its own goroutine
 
-	keysOnly bool // see localOrigin
+	detail detail
 }
 
 var errOriginSilent = errors.New("no replica of the origin stream is reachable")
@@ -112,6 +161,8 @@ type PageRequest struct {
 	Time    *time.Time `json:"time,omitempty"`
 
 	KeysOnly bool `json:"keys_only,omitempty"` // a hint: the sequences are enough
+	NoValues bool `json:"no_values,omitempty"` // a hint: the values are not needed
+	State    bool `json:"state,omitempty"`     // with Time: also report the state, after a read index
 }
 
 // PageResponse is the reply to a PageRequest.
@@ -120,14 +171,16 @@ type PageResponse struct {
 	Through  uint64               `json:"through"` // or the sequence at that time
 	Pending  uint64               `json:"pending"`
 	Current  bool                 `json:"current,omitempty"` // see page; older servers leave it out
+	History  string               `json:"history,omitempty"` // likewise
+	State    *api.OriginState     `json:"state,omitempty"`
 }
 
 func (o *remoteOrigin) page(filters []string, from uint64) (page, error) {
-	r, err := o.ask(&PageRequest{Filters: filters, From: from, KeysOnly: o.keysOnly})
+	r, err := o.ask(&PageRequest{Filters: filters, From: from, KeysOnly: o.detail == sequencesOnly, NoValues: o.detail == withoutValues})
 	if err != nil {
 		return page{}, err
 	}
-	pg := page{through: r.Through, pending: r.Pending, current: r.Current || r.Pending == 0 && r.Through >= from}
+	pg := page{through: r.Through, pending: r.Pending, history: r.History, current: r.Current || r.Pending == 0 && r.Through >= from}
 	for _, m := range r.Messages {
 		pg.msgs = append(pg.msgs, storage.Message{Seq: m.Seq, Time: m.Time.UnixNano(), Subject: m.Subject, Header: m.Header, Data: m.Data})
 	}
@@ -137,6 +190,11 @@ func (o *remoteOrigin) page(filters []string, from uint64) (page, error) {
 func (o *remoteOrigin) seqAtTime(t time.Time) (uint64, error) {
 	r, err := o.ask(&PageRequest{Time: &t})
 	return r.Through, err
+}
+
+func (o *remoteOrigin) state(uint64) (*api.OriginState, error) {
+	r, err := o.ask(&PageRequest{State: true, Time: new(time.Now())}) // An older server answers that without waiting.
+	return r.State, err
 }
 
 func (o *remoteOrigin) idle() time.Duration { return 0 } // The other server has already waited for messages.
@@ -189,11 +247,21 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 	var r PageResponse
 	var pg page
 	var err error
-	from := localOrigin{Stream: m, keysOnly: q.KeysOnly}
+	from := localOrigin{Stream: m}
+	switch {
+	case q.State:
+		if r.State = m.OriginState(); r.State == nil {
+			return nil, errNotYet
+		}
+	case q.KeysOnly:
+		from.detail = sequencesOnly
+	case q.NoValues:
+		from.detail = withoutValues
+	}
 	if q.Time != nil {
 		r.Through, err = from.seqAtTime(*q.Time)
 	} else if pg, err = from.page(q.Filters, q.From); err == nil {
-		r.Through, r.Current = pg.through, pg.current
+		r.Through, r.Current, r.History = pg.through, pg.current, pg.history
 		r.Pending, err = from.CountOf(q.Filters, r.Through+1)
 	}
 	if err != nil {
@@ -209,7 +277,7 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 func (c *copier) originOf(cs *cluster.Stream) (originReader, *api.Error) {
 	if m := cs.Machine(); m != nil {
 		c.far.Store(nil)
-		return localOrigin{Stream: m}, nil
+		return localOrigin{Stream: m, group: cs, copier: c}, nil
 	}
 	if c.to.svc.requests == nil {
 		return nil, api.ErrUnavailable // It is not open yet.

@@ -116,7 +116,7 @@ func (p *pruner) run() {
 		p.mu.Unlock()
 		if !first && (recheck.IsZero() || time.Now().Before(recheck)) {
 			p.pollRemovals(&poll, limit)
-			if !p.wait(p.wake, copyHeartbeat) {
+			if !p.c.wait(p.wake, copyHeartbeat) {
 				return
 			}
 			continue
@@ -139,26 +139,13 @@ func (p *pruner) run() {
 		p.mu.Lock()
 		p.mu.busy, p.mu.resting, p.mu.err = false, true, err
 		p.mu.Unlock()
-		if !p.wait(nil, pause) {
+		if !p.c.wait(nil, pause) {
 			return
 		}
 		p.mu.Lock()
 		p.mu.resting = false
 		p.mu.Unlock()
 	}
-}
-
-// wait returns after a signal or a duration. It returns false if the copier is closed.
-func (p *pruner) wait(signal <-chan struct{}, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-p.c.done:
-		return false
-	case <-signal:
-	case <-timer.C:
-	}
-	return true
 }
 
 // compare removes from the mirror the keys that the origin no longer has. It considers only keys whose newest revision
@@ -175,7 +162,7 @@ func (p *pruner) compare(origin, limit uint64) (listed time.Duration, more bool,
 		return listed, false, err
 	}
 	for !p.isCurrent(through) {
-		if !p.wait(p.wake, copyHeartbeat) {
+		if !p.c.wait(p.wake, copyHeartbeat) {
 			return listed, false, errOriginSilent
 		}
 	}
@@ -192,65 +179,15 @@ func (p *pruner) isCurrent(seq uint64) bool {
 // revision is at most limit and is missing from the origin. through is the origin's last sequence.
 func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []staleKey, through uint64, err error) {
 	st := target.State()
-	if st.Msgs == 0 {
+	if st.Msgs == 0 || limit == 0 {
 		return nil, 0, nil
 	}
-	from, group, closeOrigin, err := p.open(origin)
-	if err != nil {
-		return nil, 0, err
-	}
-	defer closeOrigin()
-	filters := p.c.source.Filters()
-	for next, moved := st.FirstSeq, time.Now(); ; {
-		pg, err := from.page(filters, next)
-		if err != nil {
-			return nil, 0, err
-		}
-		if group() != origin {
-			return nil, 0, stream.ErrOriginReplaced
-		}
-		if stale, err = appendStale(stale, target, pg.msgs, next, min(pg.through, limit)); err != nil {
-			return nil, 0, err
-		}
-		switch {
-		case pg.through >= limit && (pg.current || pg.newest == pg.through):
-			return stale, pg.through, nil
-		case pg.through >= next:
-			next, moved = pg.through+1, time.Now()
-		case (pg.current || p.c.source.Here()) && time.Since(moved) > pruneIdleMax:
-			return nil, 0, errOriginBehind
-		}
-		from.settled(next-1, next-1)
-		var idle time.Duration
-		if len(pg.msgs) == 0 {
-			idle = from.idle()
-		}
-		if !p.wait(p.wake, idle) {
-			return nil, 0, errOriginSilent
-		}
-	}
-}
-
-// open returns a reader that lists the origin stream's sequences. The returned group function gives the origin's
-// current id, which changes if the stream is deleted and created again.
-func (p *pruner) open(origin uint64) (from originReader, group func() uint64, closeOrigin func(), err error) {
-	c := p.c
-	if !c.source.Here() {
-		o := &pushedOrigin{c: c, wake: func() { loop.Wake(p.wake) }, keysOnly: true, recorded: origin}
-		return o, func() uint64 { return o.group(origin) }, func() { o.close(true) }, nil
-	}
-	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), c.source.Name)
-	switch {
-	case cs == nil:
-		return nil, nil, nil, errOriginSilent
-	case cs.Machine() != nil:
-		from = localOrigin{Stream: cs.Machine(), keysOnly: true}
-	case c.to.svc.requests == nil:
-		return nil, nil, nil, cluster.ErrUnavailable
-	default:
-		from = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done, keysOnly: true}
-	}
-	return from, func() uint64 { return cs.Assignment().Group }, func() {}, nil
+	l := listing{c: p.c, origin: origin, wake: p.wake, detail: sequencesOnly}
+	through, err = l.run(st.FirstSeq, limit, func(pg *page, from uint64) (_ bool, err error) {
+		stale, err = appendStale(stale, target, pg.msgs, from, min(pg.through, limit))
+		return false, err
+	})
+	return stale, through, err
 }
 
 // appendStale appends to stale the mirror's keys whose newest revision is missing from the origin's messages. It

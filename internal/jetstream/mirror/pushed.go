@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -28,16 +29,17 @@ type pushedOrigin struct {
 
 	// Owned by the goroutine that reads.
 	open     bool
-	began    bool          // a consumer was created since the last page
-	recorded uint64        // the origin incarnation that the destination stream has recorded
-	identity uint64        // of the origin that replied; 0 if it reports none
-	plain    bool          // the origin's server has no special support for the consumers of copies
-	durable  bool          // the consumer outlives this copier and retains its messages
-	first    uint64        // the consumer's start sequence
-	subs     []*broker.Sub // of the consumer
-	failed   error         // why there is no consumer
-	pause    time.Duration // between the last two attempts
-	retry    time.Time     // not before
+	began    bool             // a consumer was created since the last page
+	recorded uint64           // the origin incarnation that the destination stream has recorded
+	identity uint64           // of the origin that replied; 0 if it reports none
+	origin   *api.OriginState // as of the creation of the consumer; nil if the origin reports none
+	plain    bool             // the origin's server has no special support for the consumers of copies
+	durable  bool             // the consumer outlives this copier and retains its messages
+	first    uint64           // the consumer's start sequence
+	subs     []*broker.Sub    // of the consumer
+	failed   error            // why there is no consumer
+	pause    time.Duration    // between the last two attempts
+	retry    time.Time        // not before
 
 	info     string    // subject of the consumer's info
 	request  string    // subject on which it was created or reset
@@ -101,16 +103,28 @@ func identityOf(block []byte) (id uint64) {
 const HdrIdentity = api.HeaderIdentity
 
 func (o *pushedOrigin) page(_ []string, from uint64) (page, error) {
-	began, err := o.ensure(from, nil)
-	if began || err != nil {
-		return page{through: from - 1}, err // The caller checks the origin's identity first.
+	reconnected, err := o.ensure(from, nil)
+	if reconnected || err != nil {
+		return page{through: from - 1, reconnected: true}, err // The caller checks the origin first.
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.mu.inflow.idle {
 		o.backoff = 0
 	}
-	return o.mu.inflow.page(from), nil
+	pg := o.mu.inflow.page(from)
+	if o.origin != nil {
+		pg.history = o.origin.History.ID
+	}
+	return pg, nil
+}
+
+func (o *pushedOrigin) state(start uint64) (*api.OriginState, error) {
+	if o.open || start == 0 {
+		return o.origin, nil
+	}
+	_, err := o.ensure(start, nil)
+	return nil, cmp.Or(err, errAgain) // The origin's id may have changed.
 }
 
 func (o *pushedOrigin) seqAtTime(t time.Time) (uint64, error) {
@@ -152,9 +166,10 @@ func (o *pushedOrigin) lag() (uint64, time.Duration) {
 	return o.mu.inflow.lag(), time.Since(o.mu.heard)
 }
 
-// ensure makes sure that the origin stream has a working consumer that delivers from the given sequence or time. began
-// is true if it had to create a new consumer.
-func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error) {
+// ensure makes sure that the origin stream has a working consumer that delivers from the given sequence or time.
+// reconnected is true if it has created a consumer, or ended a broken one. In the latter case the caller chooses the
+// next consumer's start.
+func (o *pushedOrigin) ensure(from uint64, at *time.Time) (reconnected bool, err error) {
 	if o.open {
 		o.mu.Lock()
 		broken, behind := o.mu.inflow.broken, o.mu.inflow.base
@@ -172,6 +187,9 @@ func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error
 		}
 		if errors.Is(broken, api.ErrSourceConsumerStalled) {
 			return false, o.fail(broken)
+		}
+		if broken != nil && at == nil && !o.keysOnly {
+			return true, nil
 		}
 	}
 	if time.Now().Before(o.retry) {
@@ -278,6 +296,7 @@ type consumerAnswer struct {
 	} `json:"config"`
 	Delivered api.SequenceInfo `json:"delivered"`
 	Pending   uint64           `json:"num_pending"`
+	Origin    *api.OriginState `json:"cleat_origin"`
 }
 
 // begin creates a consumer on the origin stream. If the mirror or source is configured to use an existing consumer, it
@@ -311,7 +330,9 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 	if r.Config == nil {
 		return errors.New("the consumer create response has no configuration")
 	}
-	o.identity = identityOf(header)
+	if o.identity, o.origin = identityOf(header), nil; r.Origin != nil && r.Origin.History.Valid() {
+		o.origin = r.Origin
+	}
 	o.request, o.info = subj, ""
 	if subject.ValidLiteral(r.Name) && !strings.Contains(r.Name, ".") {
 		o.info = o.c.source.API() + ".CONSUMER.INFO." + o.c.source.Name + "." + r.Name
@@ -324,8 +345,9 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 		return api.ErrSourceConsumerAckPolicy
 	}
 	if start := r.Delivered; !o.durable && start.Consumer == 0 {
-		if o.group(o.recorded) == o.recorded && start.Stream+1 < from {
-			return fmt.Errorf("the origin stream ends at sequence %d, but messages up to sequence %d were already copied from it", start.Stream, from-1)
+		judged := o.origin != nil && !o.keysOnly && (o.c.mirror || o.c.records && !o.origin.Copy) // See copier.resume.
+		if !judged && o.group(o.recorded) == o.recorded && start.Stream+1 < from {
+			return fmt.Errorf("the origin stream ends at sequence %d, but later messages were already copied from it", start.Stream)
 		}
 		o.starts(start.Stream, r.Pending)
 	} else {

@@ -1,0 +1,108 @@
+package mirror
+
+import (
+	"fmt"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// comparison compares the revisions and times of a mirror's messages with its origin's. The origin may change
+// meanwhile, so a key that differs is only a suspect until the listing ends without a later revision of it.
+//
+// A key that only the mirror has normally proves nothing, because its delete marker may have been compacted.
+type comparison struct {
+	*copied
+	c        *copier
+	target   *stream.Stream
+	branched bool // the origin has a new history, which may bring back keys that the mirror has pruned
+	inexact  bool // it may also have lost keys
+
+	suspects map[string]uint64 // a revision of each key; one that is at least as new clears the key
+}
+
+// run returns the evidence that the two have diverged, or "" if there is none. It names no key, because not every user
+// who sees it may read the bucket.
+func (x *comparison) run() (evidence string, err error) {
+	if err := x.c.detach(waitScan); err != nil {
+		return "", err
+	}
+	x.suspects = make(map[string]uint64)
+	first := uint64(1)
+	if x.c.pruner == nil {
+		first = x.target.State().FirstSeq
+	}
+	l := listing{c: x.c, origin: x.c.group, wake: make(chan struct{}, 1), detail: withoutValues}
+	_, err = l.run(max(first, x.c.source.OptStartSeq), x.seq, func(pg *page, from uint64) (done bool, err error) {
+		if x.inexact && x.c.pruner != nil {
+			stale, err := appendStale(nil, x.target, pg.msgs, from, min(pg.through, x.seq))
+			if err != nil {
+				return false, err
+			}
+			for _, k := range stale {
+				x.suspects[k.subject] = k.seq
+			}
+		}
+		for i := 0; i < len(pg.msgs) && evidence == "" && err == nil; i++ {
+			evidence, err = x.check(&pg.msgs[i])
+		}
+		return evidence != "" || pg.through >= x.seq && len(x.suspects) == 0, err
+	})
+	if evidence != "" || err != nil {
+		return evidence, err
+	}
+	return x.judgeSuspects()
+}
+
+// check compares one of the origin's messages with the mirror.
+func (x *comparison) check(m *storage.Message) (evidence string, err error) {
+	key := x.c.subject(m)
+	if m.Seq >= x.suspects[key] {
+		delete(x.suspects, key)
+	}
+	if m.Seq > x.seq || !x.c.wants(m) {
+		return "", nil
+	}
+	own, ok, err := x.target.Get(m.Seq)
+	switch {
+	case err != nil:
+		return "", err
+	case ok && !x.c.sameTime(&own, m), m.Seq < x.newest.Seq && m.Time > x.newest.Time:
+		return fmt.Sprintf("the origin has issued revision %d again", m.Seq), nil
+	case x.c.pruner == nil:
+		return "", nil
+	}
+	var held storage.SubjectState
+	err = x.target.View(func(r storage.Reader) { held, _ = r.Subject(key) })
+	missing := held.Last < m.Seq && x.branched && keepsAll(x.target.Config()) && !header.IsMarker(m.Header) && !expires(m)
+	if held.Last > m.Seq || missing {
+		x.suspects[key] = max(held.Last, m.Seq)
+	}
+	return "", err
+}
+
+func (x *comparison) judgeSuspects() (evidence string, err error) {
+	differing := 0
+	for _, seq := range x.suspects { // order: a count
+		own, _, err := x.target.Get(seq)
+		if err != nil {
+			return "", err
+		}
+		if !expires(&own) {
+			differing++
+		}
+	}
+	if differing == 0 {
+		return "", nil
+	}
+	return fmt.Sprintf("the origin has another state of %d of the keys", differing), nil
+}
+
+func expires(m *storage.Message) bool { return header.Get(m.Header, header.TTL) != nil }
+
+// keepsAll reports whether a mirror has no limit that drops the current value of a key.
+func keepsAll(c *api.StreamConfig) bool {
+	return c.MaxAge == 0 && c.MaxMsgSize <= 0 && (c.Discard == api.DiscardNew || c.MaxMsgs <= 0 && c.MaxBytes <= 0)
+}
