@@ -92,6 +92,13 @@ groups:
         annotations:
           summary: "The replica of {{ $labels.group }} on {{ $labels.instance }} is more than 10,000 log entries behind"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatreplicabehind
+      - alert: CleatMirrorStopped
+        expr: max by (cluster, domain, account, stream_name) (jetstream_stream_copies_stopped) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror or a source of {{ $labels.stream_name }} in account {{ $labels.account }} has stopped copying"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatmirrorstopped
       - alert: CleatClockSkew
         expr: abs(cleat_clock_skew_seconds) > 0
         for: 5m

@@ -118,6 +118,16 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="CleatClockSkew"}', value: 1 }
+  - name: a mirror stops
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'jetstream_stream_copies_stopped{stream_name="KV_m"}', values: '1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatMirrorStopped"}', value: 1 }
   - name: the backup falls behind
     interval: 30s
     input_series:

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime/debug"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -79,8 +80,15 @@ func (b *backupCommand) open(location string) (*backup.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	store := &backup.Store{Target: target}
+	store := &backup.Store{Target: target, RestoreCommand: []string{"cleat", "backup", "restore", location}}
+	if b.target.Endpoint != "" {
+		store.RestoreCommand = append(store.RestoreCommand, "--endpoint", b.target.Endpoint)
+	}
+	if b.target.Unsigned {
+		store.RestoreCommand = append(store.RestoreCommand, "--no-sign-request")
+	}
 	for _, path := range b.identities {
+		store.RestoreCommand = append(store.RestoreCommand, "--identity", path)
 		if err := store.AddIdentities(path); err != nil {
 			return nil, err
 		}
@@ -121,6 +129,7 @@ func (b *backupCommand) online(cmd *cobra.Command, do func(context.Context, *cli
 func (b *backupCommand) createCommand() *cobra.Command {
 	var buckets, recipients, recipientFiles []string
 	var follow bool
+	var keep time.Duration
 	var metrics, metricsFile string
 	follower := &backup.Follower{Options: backup.Options{Notify: note}}
 	cmd := &cobra.Command{
@@ -133,12 +142,17 @@ followers may run with the same target; one works and the others stand by.`,
 		Args: cli.Args("<target> [name...]"),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		for _, name := range []string{"interval", "full-interval", "metrics", "identity"} {
+		for _, name := range []string{"interval", "full-interval", "metrics", "identity", "keep"} {
 			if !follow && cmd.Flags().Changed(name) {
 				return cli.Usagef("--%s requires --follow", name)
 			}
 		}
+		if cmd.Flags().Changed("keep") {
+			follower.Keep = &keep
+		}
 		switch {
+		case keep < 0:
+			return cli.Usagef("give the period to keep, for example --keep 30d")
 		case follower.Interval < 100*time.Millisecond:
 			return cli.Usagef("--interval must be at least 100ms")
 		case follower.FullInterval < follower.Interval:
@@ -191,6 +205,7 @@ followers may run with the same target; one works and the others stand by.`,
 	f.BoolVar(&follow, "follow", false, "keep running and write increments")
 	f.Var(cli.NewDuration(&follower.Interval, 10*time.Second), "interval", "the most that the backup may lag behind")
 	f.Var(cli.NewDuration(&follower.FullInterval, 6*time.Hour), "full-interval", "how often a follower takes a new full copy")
+	f.Var(cli.NewDuration(&keep, 0), "keep", "let a follower delete the backups that this period does not need, as prune does")
 	f.StringVar(&metrics, "metrics", "", "serve a follower's Prometheus metrics at http://`HOST:PORT`/metrics")
 	f.StringVar(&metricsFile, "metrics-file", "", "write the time of the last complete backup to this `FILE`, for node_exporter's textfile collector")
 	f.StringArrayVar(&recipients, "recipient", nil, "encrypt to this age public `KEY`; may be repeated")
@@ -226,7 +241,7 @@ func (b *backupCommand) listCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:         "list <target>",
 		Aliases:     []string{"ls"},
-		Short:       "List the backups in a target, with their time ranges and gaps",
+		Short:       "List the backups in a target, with their time ranges, gaps and earlier histories",
 		Annotations: offline,
 		Args:        cli.Args("<target>"),
 		RunE: b.offline(func(ctx context.Context, store *backup.Store, out *cli.Printer) error {
@@ -277,6 +292,9 @@ func printBackupNotes(out *cli.Printer, s *backup.Summary) {
 	}
 	for _, g := range s.Gaps {
 		out.Printf("%s: %s\n", s.ID, g.String())
+	}
+	for _, e := range s.Earlier {
+		out.Printf("%s\n", e.String())
 	}
 }
 
@@ -339,7 +357,7 @@ account, however old, and every backup that a remaining one continues.`,
 		}
 		pruned, err := store.Prune(ctx, time.Now(), keep, dryRun)
 		if pruned != nil && store.KeepsDeleted(ctx) {
-			note("warning: the S3 bucket is versioned, so prune frees no space; add a lifecycle rule that expires noncurrent versions")
+			note(backup.VersionedWarning)
 		}
 		if out.Structured() && pruned != nil {
 			return errors.Join(err, out.List(pruned))
@@ -401,6 +419,13 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 		}
 		o.Streams = append(o.Streams, streamNames(buckets)...)
 		return b.online(cmd, func(ctx context.Context, r *clientRun) error {
+			store.RestoreCommand = append(store.RestoreCommand, r.Target.Flags...)
+			if o.Replicas > 0 {
+				store.RestoreCommand = append(store.RestoreCommand, "--replicas", strconv.Itoa(o.Replicas))
+			}
+			if o.NoPlacement {
+				store.RestoreCommand = append(store.RestoreCommand, "--no-placement")
+			}
 			done, err := store.Restore(ctx, r.Session, o)
 			if r.out.Structured() && done != nil {
 				return errors.Join(err, r.out.List(done))
@@ -430,6 +455,7 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 	f.IntVar(&o.Replicas, "replicas", 0, "restore with `N` replicas (default: as in the backup)")
 	f.BoolVar(&o.NoPlacement, "no-placement", false, "ignore the placement in the backup")
 	f.BoolVar(&o.SkipExisting, "skip-existing", false, "skip buckets and streams that exist instead of failing")
+	f.BoolVar(&o.ReplaceEmpty, "replace-empty", false, "take the place of buckets and streams that have never been written to")
 	f.Uint64Var(&o.Bump, "bump-revision", backup.DefaultBump, "advance the next revision by `N`")
 	b.addIdentityFlag(cmd, "decrypt with the age identity in this `FILE`")
 	return cmd

@@ -42,6 +42,7 @@ type bucketFlags struct {
 	mirrorDomain string
 	noMirror     bool
 	sources      []string
+	noSources    []string
 	audit        auditFlag
 	lifetime     lifetimeFlags
 	retain       retainFlags
@@ -286,6 +287,9 @@ func (k *kvCommand) editCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if info.Config.Sources, err = withoutSources(info.Config.Sources, b.noSources); err != nil {
+				return err
+			}
 			cfg := b.edited(args[0], &info.Config)
 			if !removesSetting(&info.Config, &cfg) {
 				// Without the server's metadata, the update inherits a setting that was added since it read the bucket.
@@ -305,6 +309,7 @@ func (k *kvCommand) editCommand() *cobra.Command {
 	}
 	b.addFlags(cmd.Flags())
 	cmd.Flags().BoolVar(&b.noMirror, "no-mirror", false, "remove the bucket's mirror configuration")
+	cmd.Flags().StringArrayVar(&b.noSources, "no-source", nil, "stop copying from this `BUCKET`, and keep the copied keys; may be repeated")
 	register(cmd, "source", k.completeBuckets)
 	return cmd
 }

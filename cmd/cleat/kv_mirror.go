@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -47,4 +48,16 @@ func (r *clientRun) openAsClient(ctx context.Context, bucket string) (*natskv.Bu
 			r.Target.Command("cleat", "kv", "export", bucket), r.Target.Command("cleat", "kv", "add", bucket, "--mirror", origin))
 	}
 	return b.AsClientsSeeIt(), nil
+}
+
+// withoutSources removes the named buckets from a bucket's sources.
+func withoutSources(sources []*jetstream.StreamSource, buckets []string) ([]*jetstream.StreamSource, error) {
+	for _, bucket := range buckets {
+		named := func(s *jetstream.StreamSource) bool { return s.Name == kv.StreamName(bucket) }
+		if !slices.ContainsFunc(sources, named) {
+			return nil, cli.Usagef("invalid --no-source %q: the bucket has no such source", bucket)
+		}
+		sources = slices.DeleteFunc(slices.Clone(sources), named)
+	}
+	return sources, nil
 }

@@ -126,6 +126,7 @@ type ConsumerCreateRequest struct {
 type ConsumerInfoResponse struct {
 	Header
 	*ConsumerInfo
+	Origin *OriginState `json:"cleat_origin,omitempty"` // if a mirror or source has created the consumer
 }
 
 // ConsumerNamesResponse answers CONSUMER.NAMES.
@@ -165,7 +166,8 @@ type ConsumerResetRequest struct {
 type ConsumerResetResponse struct {
 	Header
 	*ConsumerInfo
-	ResetSeq uint64 `json:"reset_seq"`
+	ResetSeq uint64       `json:"reset_seq"`
+	Origin   *OriginState `json:"cleat_origin,omitempty"` // if it is the consumer of a mirror or source
 }
 
 // ConsumerUnpinRequest is the body of CONSUMER.UNPIN.

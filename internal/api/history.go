@@ -139,3 +139,21 @@ type OriginState struct {
 
 // MirrorDiverged is part of the error of a mirror that has stopped, because it holds writes that its origin has lost.
 const MirrorDiverged = "the mirror and its origin have diverged"
+
+// MirrorOriginReplaced is part of the error of a mirror whose origin has an unrelated history.
+const MirrorOriginReplaced = "the origin was deleted and recreated"
+
+// copySilenceMax is how long a mirror or source may hear nothing from its origin, which sends a heartbeat every second.
+const copySilenceMax = time.Minute
+
+// Stopped returns why a mirror or source does not copy, or "" if it does. Only the stream's leader knows.
+func (i *StreamSourceInfo) Stopped() string {
+	switch {
+	case i == nil:
+	case i.Error != nil:
+		return i.Error.Description
+	case i.Active > copySilenceMax:
+		return "the origin has sent nothing for " + i.Active.Round(time.Second).String()
+	}
+	return ""
+}

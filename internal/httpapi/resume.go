@@ -13,20 +13,17 @@ import (
 // event is followed by a block with only an id, REVISION-HISTORY. An EventSource dispatches no event for that block,
 // but sends its id when it reconnects.
 
-// history identifies this incarnation of the bucket by its creation time.
-func (c *call) history() string { return strconv.FormatInt(c.bucket.Info.Created.UnixNano(), 36) }
-
 // resumeID returns the id-only block that follows the event for a revision. It is empty until all servers accept such
 // ids.
 func (c *call) resumeID(revision uint64) string {
 	if c.h.NamesHistory == nil || !c.h.NamesHistory() {
 		return ""
 	}
-	return "id: " + strconv.FormatUint(revision, 10) + "-" + c.history() + "\n\n"
+	return "id: " + strconv.FormatUint(revision, 10) + "-" + c.bucket.History.ID + "\n\n"
 }
 
 // resumePoint returns the first revision that the request asks for, or 0 for the current values. reset is set if the
-// client's values are from an earlier incarnation of the bucket.
+// client's values are from an abandoned history of the bucket.
 func (c *call) resumePoint() (from uint64, reset bool, err error) {
 	text := c.r.Header.Get("Last-Event-ID")
 	if text == "" {
@@ -37,9 +34,10 @@ func (c *call) resumePoint() (from uint64, reset bool, err error) {
 	if err != nil || last == math.MaxUint64 {
 		return 0, false, failf(http.StatusBadRequest, "invalid Last-Event-ID %q: use the last id of the event stream", text)
 	}
-	switch info := c.bucket.Info; {
-	case last <= info.State.LastSeq && (!named || history == c.history()):
+	switch info, h := c.bucket.Info, c.bucket.History; {
+	case last <= info.State.LastSeq && (!named && !h.Abandoned(last) || named && h.Continues(history, last)):
 		return last + 1, false, nil
+	case !named && last <= info.State.LastSeq && info.Config.Metadata[api.MetadataResume] != api.ResumeStrict: // It was skipped.
 	case !named:
 		return 0, false, failf(http.StatusGone, "cannot resume after revision %d, because the bucket is at revision %d: start a new watch", last, info.State.LastSeq)
 	case info.Config.Metadata[api.MetadataResume] == api.ResumeStrict:

@@ -184,7 +184,8 @@ func (c consumerCall) reset() {
 			c.broken(cs, err)
 			return
 		}
-		c.respond(&api.ConsumerResetResponse{Header: c.header(), ConsumerInfo: c.stampConsumer(one.Info()), ResetSeq: at})
+		info := c.stampConsumer(one.Info())
+		c.respond(&api.ConsumerResetResponse{Header: c.header(), ConsumerInfo: info, ResetSeq: at, Origin: c.originState(info)})
 	})
 }
 
@@ -212,5 +213,5 @@ func (c consumerCall) unpin() {
 }
 
 func (c consumerCall) created(info *api.ConsumerInfo) {
-	c.respond(&api.ConsumerInfoResponse{Header: c.header(), ConsumerInfo: c.stampConsumer(info)})
+	c.respond(&api.ConsumerInfoResponse{Header: c.header(), ConsumerInfo: c.stampConsumer(info), Origin: c.originState(info)})
 }

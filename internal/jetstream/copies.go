@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
+	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // A mirror or source in another account, domain or cluster reads its origin stream by creating a consumer on that

@@ -109,9 +109,6 @@ func (a *apply) branch(b *Branch) error {
 	return nil
 }
 
-// ErrWritten refuses to retire a stream.
-var ErrWritten = api.ErrRestore.With("the stream exists and has been written to")
-
 // EncodeRetire returns the command that makes a stream refuse all writes, provided that it has never stored a message.
 // The stream can then be replaced without losing one. With stop false and the same token, it accepts writes again.
 func EncodeRetire(token uint64, stop bool) []byte {
@@ -139,7 +136,7 @@ func (a *apply) retire(body []byte, r *Result) error {
 	case rest[0] == 0:
 		l.Retired = 0
 	case st.LastTime != 0 || st.Msgs > 0:
-		r.Err = ErrWritten
+		r.Err = api.ErrRestoreNameInUse
 		return nil
 	case l.Retired != 0:
 		l.Retired = RetiredForGood

@@ -23,7 +23,7 @@ type Mirrored struct {
 
 // ErrOriginReplaced says that the origin is not the stream that the mirror began as a copy of: the
 // sequences of the two mean different messages.
-var ErrOriginReplaced = api.ErrMirrorConsumerSetup.With("the origin was deleted and recreated, so its sequences no longer match")
+var ErrOriginReplaced = api.ErrMirrorConsumerSetup.With(api.MirrorOriginReplaced + ", so its sequences no longer match")
 
 // mirrored stores a message if the mirror has everything before it.
 func (a *apply) mirrored(m *mirroredParts, r *Result) error {

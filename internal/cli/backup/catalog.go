@@ -147,6 +147,8 @@ type Summary struct {
 	GapCount   int        `json:"gap_count"`
 	Gaps       []Gap      `json:"gaps"`
 	Problem    string     `json:"problem"`
+
+	Earlier []EarlierHistory `json:"earlier_histories,omitempty"` // that end in this backup; only List sets it
 }
 
 func (h *head) summary() Summary {
@@ -171,15 +173,16 @@ func (h *head) summary() Summary {
 	return s
 }
 
-// List returns a summary of each backup in the target, oldest first. It reads only each backup's commit record (head).
+// List returns a summary of each backup in the target, oldest first. It reads no data file.
 func (s *Store) List(ctx context.Context) ([]Summary, error) {
 	c, err := s.catalog(ctx)
 	if err != nil {
 		return nil, err
 	}
-	all := []Summary{}
+	all, earlier := []Summary{}, s.earlierByBackup(ctx, c)
 	for _, h := range c.heads {
 		sum := h.summary()
+		sum.Earlier = earlier[h.ID]
 		for depth := 0; h != nil && h.Manifests > 0 && h.Parent != nil && depth < len(c.heads); depth++ {
 			if h, err = c.parentOf(h); err != nil {
 				sum.Status, sum.Problem = StatusDamaged, err.Error()

@@ -165,13 +165,13 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	case o.track == nil && !h.To.IsZero() && info.Created.After(w.surveyed) && hasIncrements(&info.Config):
 		// The stream was created after the last checkpoint, so back it up incrementally from its first revision. With a
 		// full copy, it could not be restored to any time between its creation and that copy.
-		b := &base{Config: storedConfig(info.Config), Created: info.Created, Time: info.Created}
+		b := &base{Config: storedConfig(info.Config), Created: info.Created, History: info.History, Time: info.Created}
 		o.track = &track{base: b, through: b.Time, model: newModel(&b.Config), consumers: noConsumers}
 	}
 	old := o.track
 	if old != nil {
 		if o.changes, o.err = w.advance(ctx, old, info, o.positions); o.err == nil {
-			o.config = old.edited(info)
+			o.config, old.messages, old.bytes = old.edited(info), info.State.Msgs, info.State.Bytes
 		}
 		if !errors.As(o.err, new(breakError)) {
 			return
@@ -193,6 +193,7 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 		o.retry = &delay{time.Now().Add(min(4*time.Since(began), copyDelayMax)), err}
 		return
 	}
+	t.diverged = old != nil && errors.Is(old.broken, errDiverged)
 	switch o.track = t; {
 	case !hasIncrements(&t.base.Config):
 	case w.head.Streams[name] == 0 && (old == nil || !old.announced) && t.base.Created.After(w.head.From): // The stream is new, so there is no gap.
@@ -241,6 +242,9 @@ func (w *writer) describe(v *survey, outcomes map[string]*outcome) (m *manifest,
 			m.Streams = append(m.Streams, u)
 		}
 		t.through, h.Streams[name] = later(t.base.Time, m.Time), max(h.Streams[name], t.last)
+		history := t.base.history()
+		h.Histories.add(name, historyEnd{ID: history.ID, Parent: history.Parent, To: t.through, Revision: t.last,
+			Messages: t.messages, Bytes: t.bytes}, u.Base != nil && t.diverged)
 	}
 	for _, name := range slices.Sorted(maps.Keys(w.tracks)) {
 		if outcomes[name] == nil {

@@ -15,6 +15,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -23,6 +24,8 @@ import (
 // Store is a backup location (a directory or S3) together with the encryption keys for its data files.
 type Store struct {
 	Target Target
+	// RestoreCommand is the start of the command line that restores from the target.
+	RestoreCommand []string
 
 	recipients     []age.Recipient
 	recipientNames []string
@@ -139,7 +142,10 @@ type visitor struct {
 	omitted  func(seq uint64) bool // see file.omitted
 	messages uint64
 	err      error // from message
+	lineage  api.Lineage
 }
+
+func (v *visitor) Lineage(l *api.Lineage) { v.lineage = *l }
 
 func (v *visitor) Message(m *storage.Message) error {
 	if v.messages++; v.message != nil && (v.omitted == nil || !v.omitted(m.Seq)) {

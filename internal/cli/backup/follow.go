@@ -30,6 +30,7 @@ type Follower struct {
 	Options
 	Interval     time.Duration // the most that the backup may lag
 	FullInterval time.Duration
+	Keep         *time.Duration // prune as Store.Prune does; nil keeps everything
 
 	id       string
 	owner    Owner // as last reported by the server
@@ -131,13 +132,14 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	defer func() { w.close() }()
 	ctx, cancel := context.WithCancel(ctx)
 	var next *writer
-	copied, audit := make(chan error, 1), &audit{f: f}
+	copied, audit, keeper := make(chan error, 1), &audit{f: f}, &keeper{f: f}
 	defer func() {
 		if cancel(); next != nil {
 			<-copied //nolint:errcheck // The copy was canceled.
 			next.close()
 		}
 		audit.running.Wait()
+		keeper.running.Wait()
 	}()
 	// The backup may lag by at most f.Interval. Tick twice as often, which leaves half of that time to write a
 	// checkpoint.
@@ -184,7 +186,10 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 		// Start the next full backup even if some streams keep failing, so that the chain of the others does not grow
 		// without bound.
 		reached := failed == nil || len(w.head.Missing) > 0 && len(w.head.Missing) < len(w.tracks)+len(w.delayed)
-		if next == nil && reached && w.head.To.Sub(w.head.From) >= f.FullInterval && time.Now().After(fullAfter) {
+		if next == nil && keeper.pruned != w.head.ID { // Each backup gets a prune, however short the intervals are.
+			keeper.poll(ctx, w)
+		}
+		if next == nil && !keeper.busy.Load() && reached && w.head.To.Sub(w.head.From) >= f.FullInterval && time.Now().After(fullAfter) {
 			next = f.newWriter()
 			next.head.Owner, next.head.Adopts, next.alone = w.head.Owner, w.head.Adopts, w.alone && len(w.head.Streams) == 0
 			go func(next *writer) {
@@ -194,6 +199,9 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 				}
 				copied <- err
 			}(next)
+		}
+		if next == nil {
+			keeper.poll(ctx, w)
 		}
 		select {
 		case <-ctx.Done():
@@ -319,5 +327,8 @@ func (w *writer) resume(ctx context.Context, c *catalog, h *head, v *survey) err
 	w.head.Parent, w.chain, w.surveyed = &parent{h.ID, h.Manifests}, line.files, h.To
 	w.head.From, w.head.To, w.head.Idle, w.head.Complete = h.From, h.To, h.Idle, h.Complete
 	maps.Copy(w.head.Streams, h.Streams)
+	if w.head.Histories = h.Histories; h.Histories == nil {
+		w.head.Histories = line.ends()
+	}
 	return nil
 }

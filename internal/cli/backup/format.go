@@ -64,6 +64,7 @@ type head struct {
 	Bytes     int64             `json:"bytes"`             // of this backup's data files
 	GapCount  int               `json:"gap_count,omitempty"`
 	Gaps      []Gap             `json:"gaps,omitempty"`
+	Histories historyEnds       `json:"histories,omitempty"` // of the whole chain; absent up to 0.4
 }
 
 // parent identifies the earlier backup that this backup continues, and how many of its manifests are included. The
@@ -115,6 +116,7 @@ type update struct {
 type base struct {
 	Config  api.StreamConfig `json:"config"`
 	Created time.Time        `json:"created"`
+	History *api.History     `json:"history,omitempty"` // nil if the server reported none
 	Time    time.Time        `json:"time"`
 	Full    *file            `json:"full,omitempty"` // nil for a mirror, and for a stream that is followed from its creation
 }
@@ -131,8 +133,9 @@ type file struct {
 	Last      uint64    `json:"last"`
 	FirstTime time.Time `json:"first_time,omitzero"` // of the first message or removal
 
-	Removals []api.Removal `json:"removals,omitempty"`
-	Erased   []erased      `json:"erased,omitempty"`
+	Removals []api.Removal   `json:"removals,omitempty"`
+	Erased   []erased        `json:"erased,omitempty"`
+	Sources  sourcePositions `json:"sources,omitempty"` // as of Last
 
 	omitted func(seq uint64) bool // only in a single-stream backup, whose archive may hold removed messages
 }

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,17 +19,13 @@ var errUnexplainedRemoval = breakError{errors.New("messages were removed, and th
 // are no changes.
 func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo, p *positions) (*file, error) {
 	state := &info.State
-	switch {
-	case t.broken != nil:
-		return nil, t.broken
-	case !info.Created.Equal(t.base.Created):
-		return nil, breakError{errors.New("the stream was deleted and created again")}
+	switch err := cmp.Or(t.broken, t.checkHistory(info)); {
+	case err != nil:
+		return nil, err
 	case !continues(t.base.Config, info.Config):
 		return nil, breakError{errors.New("the configuration changed")}
 	case t.base.Config.Mirror != nil:
 		return nil, nil
-	case state.LastSeq < t.last:
-		return nil, breakError{errors.New("the stream now ends at an earlier revision than its backup")}
 	case !hasIncrements(&t.base.Config):
 		if state.LastSeq > t.last || !t.model.matches(state, info.TimeStamp) {
 			return nil, breakError{errors.New("the stream has no increments")}
@@ -54,7 +51,7 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo, p 
 	if err := t.archive.Close(); err != nil {
 		return nil, targetError{err}
 	}
-	t.consumers, t.out.Last = string(encoded), t.last
+	t.consumers, t.out.Last, t.out.Sources = string(encoded), t.last, positionsIn(info)
 	return w.commitFile(ctx, t)
 }
 
@@ -65,6 +62,7 @@ func (w *writer) catchUp(ctx context.Context, t *track, info *api.StreamInfo) er
 		var unavailable error
 		if t.tail == nil && (!t.base.Config.Sealed || t.last < info.State.LastSeq) {
 			t.tail, unavailable = startTail(ctx, w.source, t.base.Config.Name, t.last, w.buffered)
+			t.resumed = true
 		}
 		if t.tail == nil { // A missing tail is an error only if the stream has changed.
 			switch {
@@ -76,6 +74,12 @@ func (w *writer) catchUp(ctx context.Context, t *track, info *api.StreamInfo) er
 				return breakError{fmt.Errorf("cannot resume after revision %d: %w", t.last, unavailable)}
 			}
 			return unavailable
+		}
+		if t.resumed { // After the tail has started, so that no rollback can fall between the two.
+			if err := w.checkResume(ctx, t, info); err != nil {
+				return err
+			}
+			t.resumed = false
 		}
 		err := w.readRevisions(ctx, t, info.State.LastSeq)
 		if err == nil {
@@ -144,8 +148,8 @@ func (w *writer) readRevisions(ctx context.Context, t *track, last uint64) error
 // That state does not count removals, so their number is inferred from the drop in its message count.
 func (w *writer) readRemovals(ctx context.Context, t *track, info *api.StreamInfo) error {
 	state := &info.State
-	if t.lastTime != 0 && t.lastTime != state.LastTime.UnixNano() && state.Msgs > 0 {
-		return breakError{errors.New("the stream's last revision has a different timestamp in the backup")}
+	if t.rewritten(state) {
+		return errDiverged
 	}
 	for {
 		_, err := w.appendRemovals(t, func(r *api.Removal) bool {

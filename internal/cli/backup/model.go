@@ -37,6 +37,7 @@ type entry struct {
 	subject    uint64 // hash
 	due        int64  // 0: never expires
 	size       uint32 // 0: dead
+	time       uint32 // the low bits, which tell a revision from one that was issued again
 	prev, next int32  // in the subject's ring
 }
 
@@ -51,7 +52,17 @@ func newModel(config *api.StreamConfig) *model {
 
 // load adds a message that was read from a full copy. Unlike apply, it enforces no limits and so removes no messages.
 func (m *model) load(msg *storage.Message) {
-	m.link(entry{seq: msg.Seq, subject: xxh3.HashString(msg.Subject), due: m.due(msg), size: uint32(msg.Size())})
+	m.link(entry{seq: msg.Seq, subject: xxh3.HashString(msg.Subject), due: m.due(msg), size: uint32(msg.Size()), time: uint32(msg.Time)})
+}
+
+// holds reports whether the model has a message with that revision, subject and time.
+func (m *model) holds(msg *storage.Message) bool {
+	i := sort.Search(len(m.entries), func(i int) bool { return m.entries[i].seq >= msg.Seq })
+	if i == len(m.entries) {
+		return false
+	}
+	e := &m.entries[i]
+	return e.seq == msg.Seq && e.size != 0 && e.time == uint32(msg.Time) && e.subject == xxh3.HashString(msg.Subject)
 }
 
 // apply adds the next revision and removes the messages that the stream's limits or a rollup would remove. It returns

@@ -127,6 +127,9 @@ func (s *Store) candidates(c *catalog, o *RestoreOptions) ([]*head, error) {
 	if o.To.After(later(heads[0].To, time.Now())) {
 		return nil, errNotCovered(fmt.Sprintf("%s is in the future", Timestamp(o.To)), heads[0].To, time.Time{})
 	}
+	if o.Backup != "" && len(o.Streams) > 0 && heads[0].Follow { // They may have been copied before the backup's other streams.
+		return heads, nil
+	}
 	oldest := slices.MinFunc(heads, func(a, b *head) int { return a.From.Compare(b.From) }).From
 	if heads = slices.DeleteFunc(heads, func(h *head) bool { return h.From.After(o.To) }); len(heads) == 0 {
 		return nil, errNotCovered(fmt.Sprintf("%s is before the oldest backup", Timestamp(o.To)), time.Time{}, oldest)

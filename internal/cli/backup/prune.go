@@ -29,6 +29,11 @@ type pruner struct {
 //
 // Damage or a failed deletion does not stop it. It prunes the rest and then returns an error.
 func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool) ([]Summary, error) {
+	return s.prune(ctx, now, keep, dryRun, "")
+}
+
+// prune is Prune for a caller that is writing the backup with the ID own.
+func (s *Store) prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool, own string) ([]Summary, error) {
 	c, err := s.catalog(ctx)
 	if err != nil {
 		return nil, err
@@ -38,7 +43,7 @@ func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dr
 	}
 	p := &pruner{c, map[string]bool{}}
 	for _, h := range c.heads {
-		if h.Manifests > 0 && now.Sub(h.To) <= keep || h.Manifests == 0 && now.Sub(h.Started) < activeFor {
+		if h.ID == own || h.Manifests > 0 && now.Sub(h.To) <= keep || h.Manifests == 0 && now.Sub(h.Started) < activeFor {
 			p.keep(h)
 		}
 	}

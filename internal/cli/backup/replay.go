@@ -17,6 +17,7 @@ type point struct {
 	segment *segment
 	cutoff  time.Time // zero: the end of the segment
 	asOf    time.Time
+	earlier []EarlierHistory
 
 	// horizon is the earliest time to which any stream of the same restore is restored, or zero. Consumers must not be
 	// restored to a later time, because their workers' results may be in that stream.
@@ -61,6 +62,7 @@ type state struct {
 	rewound   bool // some consumers were moved back to the horizon
 	last      uint64
 	lastTime  int64 // 0 if unknown
+	sources   sourceReplay
 
 	blanks  map[uint64]bool // revisions in the model whose values are erased
 	unknown uint64          // the number of other erased messages that may have existed at the point
@@ -70,6 +72,7 @@ type state struct {
 // it also builds a model, which computes the revisions that the stream still stored at that point.
 func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, error) {
 	st, seg, files := &state{blanks: map[uint64]bool{}}, p.segment, p.files()
+	st.sources.positions = sourcePositions{}
 	if needModel || seg.Full == nil || len(files) > 1 {
 		st.model = newModel(&seg.Config)
 	}
@@ -98,6 +101,7 @@ func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, e
 			return nil, err
 		}
 		finish()
+		st.sources.finish(f, st.last == f.Last)
 	}
 	for _, c := range st.consumers {
 		if was := positions[c.Config.Durable]; safe != latest {
@@ -115,7 +119,9 @@ func (st *state) loadFull(f *file) func(*storage.Message) error {
 	}
 	st.model.entries = make([]entry, 0, min(f.Messages+f.Messages/2+128, 1<<24))
 	return func(m *storage.Message) error {
-		st.model.load(m)
+		if st.model.load(m); m.Seq == f.Last {
+			st.lastTime = m.Time
+		}
 		return nil
 	}
 }
@@ -149,7 +155,9 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 			return damaged(f.Name, "invalid: revision %d does not continue revision %d", m.Seq, next-1)
 		}
 		if next++; p.includes(m.Time) {
-			st.model.apply(m)
+			if st.model.apply(m); len(p.segment.Config.Sources) > 0 {
+				st.sources.copied(f, m)
+			}
 			st.last, st.lastTime = m.Seq, m.Time
 		}
 		return nil

@@ -32,6 +32,7 @@ type RestoreOptions struct {
 	Replicas     int            // 0 keeps the backup's replica count
 	NoPlacement  bool
 	SkipExisting bool
+	ReplaceEmpty bool // take the place of a stream that has never been written to
 	Bump         uint64
 	Notify       func(text string)
 
@@ -47,6 +48,8 @@ type Restored struct {
 	Erased       uint64    `json:"erased"` // messages that are left out because they were purged before they were backed up
 	Consumers    int       `json:"consumers"`
 	NextRevision *uint64   `json:"next_revision"` // nil for a mirror
+
+	Earlier []EarlierHistory `json:"earlier_histories,omitempty"`
 }
 
 // job is the restore of one stream.
@@ -59,6 +62,9 @@ type job struct {
 	all       bool
 	consumers []*archive.Consumer
 	last      uint64 // including the bump
+	lineage   api.Lineage
+
+	replaceEmpty bool
 }
 
 // Restore creates streams from the backups. It creates nothing until it has checked all stream names and all required
@@ -85,7 +91,7 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 	}
 	done := []Restored{}
 	for _, j := range jobs {
-		r := Restored{Stream: j.config.Name, Backup: j.backup, AsOf: j.asOf, Erased: j.erased, Consumers: len(j.consumers)}
+		r := Restored{Stream: j.config.Name, Backup: j.backup, AsOf: j.asOf, Erased: j.erased, Consumers: len(j.consumers), Earlier: j.earlier}
 		if j.config.Mirror != nil {
 			if f := j.segment.Full; f != nil && f.Messages > 0 {
 				o.Notify(fmt.Sprintf("warning: leaving out the saved messages of %s, because a mirror copies only from its origin", kv.Label(j.name)))
@@ -97,6 +103,9 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 		}
 		if err != nil {
 			e := &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("cannot restore %s: %w", kv.Label(j.config.Name), err)}
+			if j.replaceEmpty && isError(err, api.ErrRestoreNameInUse) {
+				e = errWritten(kv.Label(j.config.Name))
+			}
 			if kvclient.Unplaceable(err) {
 				e.Hints = append(e.Hints, "restore with one replica on any server: add --replicas 1 --no-placement")
 			}
@@ -105,9 +114,18 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 			}
 			return done, e
 		}
-		done = append(done, r)
+		if done = append(done, r); len(j.config.Sources) > 0 {
+			if info, err := server.info(ctx, j.config.Name); err == nil && info.History.OrFirst(info.Created).Cause != api.CauseRestore {
+				o.warnOfSources(j, "until they are upgraded, the servers ignore")
+			}
+		}
 	}
 	return done, nil
+}
+
+func errWritten(label string) *cli.Error {
+	return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s already exists and has been written to, so --replace-empty does not replace it", label),
+		Hints: []string{"restore it under another name: --bucket NAME --as NEW", "or leave it as it is: --skip-existing"}}
 }
 
 func explainDamage(err error) error {
@@ -150,6 +168,9 @@ func (s *Store) prepare(ctx context.Context, server source, o *RestoreOptions) (
 			jobs = append(jobs, j)
 		}
 	}
+	if o.ReplaceEmpty {
+		jobs = copiesFirst(jobs)
+	}
 	return c, append(jobs, mirrors...), nil
 }
 
@@ -172,6 +193,7 @@ func (s *Store) choosePoints(ctx context.Context, all *catalog, o *RestoreOption
 		return nil, err
 	}
 	o.noteLeftOut(c, points)
+	s.noteEarlier(ctx, all, points, o)
 	if from := c.committed()[0].Owner.Account; from != "" && o.account != "" && from != o.account {
 		o.Notify(fmt.Sprintf("warning: restoring the backup of account %s into account %s", from, o.account))
 	}
@@ -203,6 +225,7 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 		}
 	}
 	label := kv.Label(j.config.Name)
+	j.replaceEmpty = o.ReplaceEmpty && j.config.Mirror == nil
 	switch info, err := server.info(ctx, j.config.Name); {
 	case isNotFound(err):
 		return j, nil
@@ -211,9 +234,21 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 	case info.Config.Restoring():
 		return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("another restore of %s is in progress", label),
 			Hints: []string{"if that restore was interrupted, try again in a minute or delete the stream"}}
+	case j.replaceEmpty && unwritten(info) && info.History == nil:
+		return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s already exists, and --replace-empty needs cleat 0.5 or later on the servers", label),
+			Hints: []string{"stop its applications, delete it and restore again"}}
+	case j.replaceEmpty && unwritten(info):
+		return j, nil
+	case j.replaceEmpty && !o.SkipExisting:
+		return nil, errWritten(label)
+	case o.ReplaceEmpty && j.config.Mirror != nil && info.Config.Mirror != nil:
+		o.Notify(fmt.Sprintf("skipping %s, because it exists and is a mirror", label))
 	case !o.SkipExisting:
-		return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s already exists, and a restore never overwrites", label),
-			Hints: []string{"restore one bucket under another name: --bucket NAME --as NEW", "or restore only what is missing: --skip-existing"}}
+		hints := []string{"restore one bucket under another name: --bucket NAME --as NEW", "or restore only what is missing: --skip-existing"}
+		if unwritten(info) && j.config.Mirror == nil {
+			hints = append(hints, "or replace it, because it has never been written to: --replace-empty")
+		}
+		return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s already exists, and a restore never overwrites", label), Hints: hints}
 	case !j.descends(info, o.Bump):
 		o.Notify(fmt.Sprintf("warning: skipping %s, because it exists, but it was created anew and lacks the data of its backup; "+
 			"delete it and restore again, or restore beside it with --as", label))
@@ -223,9 +258,17 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 	return nil, nil
 }
 
-// descends reports whether an existing stream is the one that was backed up, or was restored from it. A restored stream
-// is recognized by the jump in its revisions, or by messages that are older than the stream.
+// unwritten reports whether a stream has never stored a message.
+func unwritten(info *api.StreamInfo) bool {
+	return info.State.Msgs == 0 && info.State.LastTime.Unix() <= 0
+}
+
+// descends reports whether an existing stream is the one that was backed up, or was restored from it. Without
+// histories, a restored stream is recognized by the jump in its revisions, or by messages that are older than the stream.
 func (j *job) descends(info *api.StreamInfo, bump uint64) bool {
+	if h, saved := info.History, j.segment.history(); h != nil && saved != nil && j.config.Mirror == nil && (h.Parent != "" || h.Cause == api.CauseMemoryLost) {
+		return slices.ContainsFunc(h.Line(), func(a api.History) bool { return a.ID == saved.ID })
+	}
 	state, same := &info.State, info.Created.Equal(j.segment.Created)
 	if j.segment.Created.IsZero() { // A single-stream backup has no creation time, only the time of its last message.
 		same = j.asOf.IsZero() || !info.Created.After(j.asOf)
@@ -242,6 +285,10 @@ func (s *Store) load(ctx context.Context, j *job, c *catalog, o *RestoreOptions)
 	}
 	if j.consumers, j.last, j.all = st.consumers, st.last, st.model == nil; !j.all {
 		j.revisions, j.erased = st.revisions(j.asOf)
+	}
+	j.lineage = api.Lineage{History: j.segment.history(), Revision: st.last, Sources: st.sources.positions}
+	if st.sources.unknown && len(j.config.Sources) > 0 {
+		o.warnOfSources(j, "the backup lacks")
 	}
 	if j.erased > 0 {
 		o.Notify(fmt.Sprintf("warning: %s lacks %s that a later purge erased before the backup received them",

@@ -80,9 +80,8 @@ func (s *Store) planSingles(ctx context.Context, archives []string, o *RestoreOp
 		}
 		seen[stream] = archive
 		seg := &segment{base: &base{Config: storedConfig(meta.Config)}, last: meta.State.LastSeq}
-		err = retryRead(ctx, func() (err error) {
-			seg.Full, err = s.describeArchive(ctx, archive, stream, &meta.State)
-			return err
+		err = retryRead(ctx, func() error {
+			return s.describeArchive(ctx, archive, seg.base, &meta.State)
 		})
 		if err != nil {
 			return nil, err
@@ -116,11 +115,11 @@ func (s *Store) verifySingles(ctx context.Context, r *Report) error {
 	return nil
 }
 
-// describeArchive reads an archive and returns what a manifest would say about it.
-func (s *Store) describeArchive(ctx context.Context, name, stream string, state *api.StreamState) (*file, error) {
+// describeArchive reads an archive and adds to b what a manifest would say about it.
+func (s *Store) describeArchive(ctx context.Context, name string, b *base, state *api.StreamState) error {
 	r, err := openFile(ctx, s.Target, name)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer r.Close()
 	d, removed := newDigest(), map[uint64]bool{}
@@ -130,13 +129,14 @@ func (s *Store) describeArchive(ctx context.Context, name, stream string, state 
 		return nil
 	}}
 	source := &stickyReader{ctx: ctx, from: io.TeeReader(r, d)}
-	invalid := s.decode(bufio.NewReader(source), f, stream, v)
+	invalid := s.decode(bufio.NewReader(source), f, b.Config.Name, v)
 	switch _, err := io.Copy(io.Discard, source); {
 	case err != nil:
-		return nil, fmt.Errorf("read %s: %w", name, err)
+		return fmt.Errorf("read %s: %w", name, err)
 	case invalid != nil:
-		return nil, damaged(name, "invalid: %v", invalid)
+		return damaged(name, "invalid: %v", invalid)
 	}
 	f.Size, f.SHA256, f.Messages = d.size, d.sum(), v.messages
-	return f, nil
+	b.Full, b.History, f.Sources = f, v.lineage.History, v.lineage.Sources
+	return nil
 }

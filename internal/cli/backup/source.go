@@ -138,3 +138,7 @@ func (s source) snapshot(ctx context.Context, name string) (*snapshot, error) {
 }
 
 func isNotFound(err error) bool { return natskv.HasCode(err, jetstream.JSErrCodeStreamNotFound) }
+
+func isError(err error, e *api.Error) bool {
+	return natskv.HasCode(err, jetstream.ErrorCode(e.ErrCode))
+}

@@ -59,12 +59,26 @@ type tail struct {
 		bytes     int64
 		last      uint64 // the last revision queued
 		delivered uint64 // the last consumer sequence
+		drained   bool   // nothing was pending after that delivery
 		err       error  // returned after the queued messages
 	}
 }
 
 // startTail starts to receive the stream's revisions that follow the given one. The caller must stop the returned tail.
 func startTail(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64) (*tail, error) {
+	return startConsumer(ctx, s, stream, after, buffered, map[string]any{"metadata": map[string]string{api.MetadataRemovals: "true"}})
+}
+
+// startListing is like startTail, for nextStored. After revision 0, it receives one consistent view of the stream.
+func startListing(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64) (*tail, error) {
+	options := map[string]any{"headers_only": true, "inactive_threshold": time.Second}
+	if after == 0 {
+		options["deliver_policy"], options["opt_start_seq"] = "all", 0
+	}
+	return startConsumer(ctx, s, stream, after, buffered, options)
+}
+
+func startConsumer(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64, options map[string]any) (*tail, error) {
 	t := &tail{source: s, stream: stream, name: "cleat-backup-" + nuid.Next(), buffered: buffered,
 		arrived: make(chan struct{}, 1), taken: make(chan struct{}, 1), stopped: make(chan struct{})}
 	t.mu.last, t.mu.erased = after, map[uint64]api.Erased{}
@@ -76,8 +90,9 @@ func startTail(ctx context.Context, s source, stream string, after uint64, buffe
 	config := map[string]any{
 		"name": t.name, "deliver_subject": t.sub.Subject, "deliver_policy": "by_start_sequence", "opt_start_seq": after + 1,
 		"ack_policy": "none", "max_deliver": 1, "flow_control": true, "idle_heartbeat": tailHeartbeat, "mem_storage": true,
-		"num_replicas": 1, "metadata": map[string]string{api.MetadataRemovals: "true"},
+		"num_replicas": 1,
 	}
+	maps.Copy(config, options)
 	err = s.request(ctx, "CONSUMER.CREATE."+stream+"."+t.name, map[string]any{"stream_name": stream, "config": config}, new(struct{}))
 	if err != nil {
 		t.stop()
@@ -129,7 +144,7 @@ func (t *tail) add(m *nats.Msg) bool {
 		msg := &storage.Message{Seq: meta.Sequence.Stream, Time: meta.Timestamp.UnixNano(), Subject: m.Subject,
 			Header: encodeHeader(m.Header), Data: m.Data}
 		t.mu.queue, t.mu.bytes = append(t.mu.queue, msg), t.mu.bytes+footprint(msg)
-		t.mu.last, t.mu.delivered = msg.Seq, meta.Sequence.Consumer
+		t.mu.last, t.mu.delivered, t.mu.drained = msg.Seq, meta.Sequence.Consumer, meta.NumPending == 0
 		t.buffered.Add(footprint(msg))
 	}
 	t.mu.Unlock()
@@ -172,10 +187,7 @@ type change struct {
 func (t *tail) next(ctx context.Context, seq uint64, needsSubject bool) (c change, err error) {
 	err = t.await(ctx, func() bool {
 		if q := t.mu.queue; len(q) > 0 && q[0].Seq == seq {
-			c.message, q[0], t.mu.queue = q[0], nil, q[1:]
-			t.mu.bytes -= footprint(c.message)
-			t.buffered.Add(-footprint(c.message))
-			loop.Wake(t.taken)
+			c.message = t.pop()
 			return true
 		}
 		if e, ok := t.mu.erased[seq]; ok {
@@ -195,6 +207,29 @@ func (t *tail) next(ctx context.Context, seq uint64, needsSubject bool) (c chang
 		return false
 	})
 	return c, err
+}
+
+// pop takes the first message of the queue. The caller holds t.mu.
+func (t *tail) pop() (m *storage.Message) {
+	m, t.mu.queue[0], t.mu.queue = t.mu.queue[0], nil, t.mu.queue[1:]
+	t.mu.bytes -= footprint(m)
+	t.buffered.Add(-footprint(m))
+	loop.Wake(t.taken)
+	return m
+}
+
+// nextStored returns the next message, whatever its revision, or nil at the end of the stream.
+func (t *tail) nextStored(ctx context.Context) (m *storage.Message, err error) {
+	err = t.await(ctx, func() bool {
+		if len(t.mu.queue) > 0 {
+			m = t.pop()
+		}
+		return m != nil || t.mu.drained
+	})
+	if errors.Is(err, errSkipped) {
+		return nil, nil
+	}
+	return m, err
 }
 
 // takeRemoval returns the oldest removal that has arrived, if due accepts it.

@@ -16,15 +16,18 @@ import (
 
 // track is a backup writer's progress in one stream.
 type track struct {
-	base      *base
-	config    *api.StreamConfig // the configuration last written to the backup, if it differs from base's
-	announced bool              // base is in a manifest
-	through   time.Time         // the last checkpoint that reached the stream
-	last      uint64            // the last revision applied to the model
-	lastTime  int64             // its time; 0 if unknown
-	model     *model            // nil if there are no increments
-	consumers string            // as last written, in JSON
-	broken    error             // why the stream needs a new full copy
+	base            *base
+	config          *api.StreamConfig // the configuration last written to the backup, if it differs from base's
+	announced       bool              // base is in a manifest
+	through         time.Time         // the last checkpoint that reached the stream
+	last            uint64            // the last revision applied to the model
+	lastTime        int64             // its time; 0 if unknown
+	model           *model            // nil if there are no increments
+	consumers       string            // as last written, in JSON
+	broken          error             // why the stream needs a new full copy
+	resumed         bool              // it has a new tail, and checkResume has yet to pass
+	diverged        bool              // the previous track ended with errDiverged
+	messages, bytes uint64            // stored in the stream, as of through
 
 	tail *tail
 	// out is the incremental file that is being written. If a checkpoint cannot read the stream, out stays open for the
@@ -104,7 +107,7 @@ func (w *writer) copyStream(ctx context.Context, name string, p *positions) (_ *
 	if err != nil {
 		return nil, err
 	}
-	t := &track{base: &base{Config: storedConfig(info.Config), Created: info.Created, Time: info.TimeStamp}, consumers: noConsumers}
+	t := &track{base: &base{Config: storedConfig(info.Config), Created: info.Created, History: info.History, Time: info.TimeStamp}, consumers: noConsumers}
 	if info.Config.Mirror != nil {
 		w.notify(fmt.Sprintf("%s: saved the configuration only, because it is a mirror", name))
 		return t, nil
@@ -120,6 +123,7 @@ func (w *writer) copyStream(ctx context.Context, name string, p *positions) (_ *
 		}
 	}()
 	t.base.Config, t.base.Time, t.last = storedConfig(snap.Config), later(info.TimeStamp, snap.State.LastTime), snap.State.LastSeq
+	t.messages, t.bytes = snap.State.Msgs, snap.State.Bytes
 	if p == nil && snap.State.Consumers > 0 { // Date the copy after its own consumer positions were read.
 		if info, err = w.source.info(ctx, name); err != nil {
 			return nil, err
@@ -162,6 +166,9 @@ func (w *writer) copyArchive(t *track, snap *snapshot, p *positions) (uint64, er
 		t.consumers, failed = "", cmp.Or(failed, out.Consumer(p.rewind(c, t.base.Created), at))
 	}}
 	v.message = func(m *storage.Message) error {
+		if m.Seq == t.last {
+			t.lastTime = m.Time
+		}
 		if t.model != nil {
 			t.model.load(m)
 		}
@@ -177,6 +184,7 @@ func (w *writer) copyArchive(t *track, snap *snapshot, p *positions) (uint64, er
 	case v.messages != snap.State.Msgs:
 		return 0, fmt.Errorf("the full copy of the stream is incomplete: received %d of %d messages", v.messages, snap.State.Msgs)
 	}
+	t.base.History, t.out.Sources = cmp.Or(v.lineage.History, t.base.History), v.lineage.Sources
 	return v.messages, out.Close()
 }
 

@@ -20,7 +20,13 @@ func (s *Store) send(ctx context.Context, server source, j *job, notify func(str
 		Subject string `json:"deliver_subject"`
 	}
 	state := &api.StreamState{LastSeq: j.last, Consumers: len(j.consumers)}
-	if err := server.request(ctx, "STREAM.RESTORE."+j.config.Name, map[string]any{"config": &j.config, "state": state}, &to); err != nil {
+	request := &api.StreamRestoreRequest{Config: j.config, State: *state, ReplaceEmpty: j.replaceEmpty}
+	err = server.request(ctx, "STREAM.RESTORE."+j.config.Name, request, &to)
+	if j.replaceEmpty && isError(err, api.ErrInvalidJSON) { // An older server can still restore under a free name.
+		request.ReplaceEmpty = false
+		err = server.request(ctx, "STREAM.RESTORE."+j.config.Name, request, &to)
+	}
+	if err != nil {
 		return 0, err
 	}
 	err = server.API().Upload(ctx, to.Subject, func(out *bufio.Writer) (err error) {
@@ -32,7 +38,7 @@ func (s *Store) send(ctx context.Context, server source, j *job, notify func(str
 
 // writeArchive writes the consumers and messages of a job, and returns the number of messages.
 func (s *Store) writeArchive(ctx context.Context, out *bufio.Writer, state *api.StreamState, j *job, notify func(string)) (sent uint64, err error) {
-	w, err := archive.NewWriter(out, state, 0)
+	w, err := archive.NewLineageWriter(out, state, &j.lineage, 0)
 	if err != nil {
 		return 0, err
 	}

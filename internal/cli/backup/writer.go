@@ -84,7 +84,7 @@ func (s *Store) newWriter(session *cli.Session, o Options, follow bool) *writer 
 		store: s, source: source{kvclient.Client{Session: session}}, notify: o.Notify, buffered: new(atomic.Int64),
 		tracks: map[string]*track{}, delayed: map[string]*delay{},
 		head: &head{ID: newID(now), Started: now, Follow: follow, Selection: normalize(o.Selection), Recipients: s.recipientNames,
-			Streams: map[string]uint64{}},
+			Streams: map[string]uint64{}, Histories: historyEnds{}},
 	}
 }
 

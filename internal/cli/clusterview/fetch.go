@@ -234,6 +234,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 				if s.Config != nil {
 					g.Replicas = max(1, s.Config.Replicas)
 				}
+				g.mirror, g.sources = s.Mirror, s.Sources
 				found[k] = g
 			}
 		}
@@ -284,13 +285,15 @@ func (v *View) fetchAccount(ctx context.Context, c Client) error {
 			Name     string `json:"name"`
 			Replicas int    `json:"num_replicas"`
 		} `json:"config"`
-		Cluster *api.ClusterInfo `json:"cluster"`
+		Cluster *api.ClusterInfo        `json:"cluster"`
+		Mirror  *api.StreamSourceInfo   `json:"mirror"`
+		Sources []*api.StreamSourceInfo `json:"sources"`
 		State   struct {
 			Bytes uint64 `json:"bytes"`
 		} `json:"state"`
 	}](ctx, c.Client)
 	for _, s := range streams {
-		v.addListed(&Group{Stream: s.Config.Name, Replicas: s.Config.Replicas, Bytes: s.State.Bytes}, s.Cluster)
+		v.addListed(&Group{Stream: s.Config.Name, Replicas: s.Config.Replicas, Bytes: s.State.Bytes, mirror: s.Mirror, sources: s.Sources}, s.Cluster)
 	}
 	for _, s := range unavailable {
 		v.addListed(&Group{Stream: s.Name, Replicas: s.Replicas, Lost: s.Lost, Unavailable: true}, s.Cluster)

@@ -151,6 +151,12 @@ func (v *View) checkGroup(g *Group, want Expectations, add func(level int, forma
 	if v.System && g.Account != "$G" {
 		name += " of account " + g.Account
 	}
+	for _, text := range g.stoppedCopies() {
+		if v.System {
+			text += "; that needs a user of its account"
+		}
+		add(Warning, "%s: %s", name, text)
+	}
 	switch {
 	case g.Lost != "" && v.System:
 		add(Critical, "%s is lost: %s; these commands need a user of its account", name, g.Lost)

@@ -84,6 +84,9 @@ type Group struct {
 
 	accountID string // differs from Account in operator mode
 	leaderID  string // the leader's api.PeerInfo.Peer, if known
+
+	mirror  *api.StreamSourceInfo
+	sources []*api.StreamSourceInfo
 }
 
 // Server returns a server by name, nil if there is none. A member takes precedence over the server that it replaced.

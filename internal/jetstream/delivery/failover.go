@@ -110,6 +110,7 @@ type watcherState struct {
 	Pull      *pullClient        `json:"Pull,omitempty"`     // requires meta.FormatChangeLog
 	Readable  []string           `json:"Readable,omitempty"` // Config.Readable, which Config's JSON omits
 	Created   int64              `json:"Created,omitempty"`  // the stream's creation time in Unix nanoseconds; 0 from an earlier release
+	History   string             `json:"History,omitempty"`  // the id of its history; "" from an earlier release
 }
 
 // clientAddress returns where the watcher's client receives messages: the reply subject of its pull requests, or else
@@ -125,6 +126,9 @@ func (w *watcherState) clientAddress() string {
 func stateOf(c *Consumer) (one []watcherState) {
 	c.locked(func() {
 		w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client, Created: c.source.Created().UnixNano()}
+		if h := c.source.History(); h != nil {
+			w.History = h.ID
+		}
 		w.Config.Name, w.Readable = c.name, w.Config.Readable
 		w.Start, w.Delivered = c.machine.Progress()
 		w.Receipt = c.machine.Receipt()

@@ -24,7 +24,7 @@ import (
 // that the watcher starts over with the current values, or returns an error if the bucket has strict resumes. source
 // must contain every acknowledged write. by may be nil.
 func (s *Set) CheckHistory(source *stream.Stream, by *broker.Client, cfg *api.ConsumerConfig) *api.Error {
-	if !FailsOver(cfg) || !consumer.IsWatcher(cfg) || !s.issuesRevisions() {
+	if _, bucket := kv.BucketName(s.group.Name()); !bucket || !FailsOver(cfg) || !consumer.IsWatcher(cfg) {
 		return nil
 	}
 	key, filters := orphanKey{by, s.group.Account(), s.group.Name()}, consumer.Filters(cfg)
@@ -37,8 +37,8 @@ func (s *Set) CheckHistory(source *stream.Stream, by *broker.Client, cfg *api.Co
 	}
 	// In a strict bucket the watcher stays orphaned, because some clients retry a refused resume.
 	seen, strict := cfg.OptStartSeq-1, s.group.Config().StrictResume()
-	foreign := s.svc.orphans.resumedBy(key, filters, seen, !strict)
-	if err := source.View(func(r storage.Reader) { foreign = foreign || stream.Foreign(r, seen) }); err != nil {
+	foreign := s.svc.orphans.resumedBy(key, filters, seen, !strict) || source.Abandoned(seen)
+	if err := source.View(func(r storage.Reader) { foreign = foreign || s.issuesRevisions() && stream.Foreign(r, seen) }); err != nil {
 		return api.ErrUnavailable
 	}
 	switch {

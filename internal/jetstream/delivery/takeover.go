@@ -17,6 +17,9 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 	log := s.changeLog(source)
 	w.Config.Readable = w.Readable
 	replaced := w.Created != 0 && !source.Created().IsZero() && w.Created != source.Created().UnixNano()
+	if h := source.History(); h != nil && w.History != "" && !h.Continues(w.History, w.Delivered.Stream) {
+		replaced = true
+	}
 	plan := func(r storage.Reader) consumer.Spec {
 		if replaced && s.issuesRevisions() {
 			return s.planOver(r, log, w)

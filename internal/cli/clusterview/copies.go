@@ -1,0 +1,61 @@
+package clusterview
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// stoppedShown bounds the findings about the sources of one stream.
+const stoppedShown = 10
+
+// stoppedCopies returns a finding, without the group's name, for its mirror or each source that has stopped.
+func (g *Group) stoppedCopies() (all []string) {
+	kind, copies := "source", g.sources
+	if g.mirror != nil {
+		kind, copies = "mirror", []*api.StreamSourceInfo{g.mirror}
+	}
+	for _, c := range copies {
+		if why := c.Stopped(); why != "" {
+			all = append(all, fmt.Sprintf("its %s of %s has stopped: %s; %s", kind, kv.Label(c.Name), why, g.copyAdvice(c)))
+		}
+	}
+	if more := len(all) - stoppedShown; more > 1 {
+		all = append(all[:stoppedShown], fmt.Sprintf("%d more sources have stopped", more))
+	}
+	return all
+}
+
+// copyAdvice returns what resolves a mirror or source that has stopped.
+func (g *Group) copyAdvice(c *api.StreamSourceInfo) string {
+	bucket, isBucket := kv.BucketName(g.Stream)
+	edit, remove := cli.Words("nats", "stream", "edit", g.Stream), cli.Words("nats", "stream", "rm", g.Stream)
+	if isBucket {
+		edit, remove = cli.Words("cleat", "kv", "edit", bucket), cli.Words("cleat", "kv", "del", bucket)
+	}
+	end := "to keep its data and accept writes: " + edit + " --no-mirror"
+	switch origin, fromBucket := kv.BucketName(c.Name); {
+	case g.mirror != nil:
+	case isBucket && fromBucket:
+		end = "to stop copying: " + edit + " --no-source " + cli.Words(origin)
+	default:
+		end = "to stop copying, remove the source: " + cli.Words("nats", "stream", "edit", g.Stream, "--interactive")
+	}
+	is := func(e *api.Error) bool { return c.Error != nil && c.Error.ErrCode == e.ErrCode }
+	switch why := c.Stopped(); {
+	case strings.Contains(why, api.MirrorDiverged), strings.Contains(why, api.MirrorOriginReplaced):
+		return "it may hold the last copy of lost writes; " + end + "; to discard it before you create it again: " + remove
+	case is(api.ErrStreamNotFound):
+		return "it continues if you restore the origin: " + cli.Words("cleat", "backup", "restore", "TARGET", "--stream", c.Name) + "; " + end
+	case is(api.ErrStoreFailed) && isBucket:
+		return "it continues if you raise its limits, for example: " + edit + " --max-bucket-size=-1"
+	case is(api.ErrStoreFailed):
+		return "it continues if you raise its limits, for example: " + edit + " --max-bytes=-1 --max-msgs=-1"
+	case is(api.ErrAccountResourcesExceeded), is(api.ErrInsufficientResources):
+		return "it continues if you free space or raise the account's limits; " + end
+	}
+	return "it continues once the origin is available, so check its servers, leaf connections and permissions; " + end
+}
