@@ -87,6 +87,9 @@ type APIStats struct {
 type StreamConfigRequest struct {
 	StreamConfig
 	Pedantic bool `json:"pedantic,omitempty"`
+
+	// Expected makes an update a compare-and-swap: the stream must still have this configuration.
+	Expected *StreamConfig `json:"cleat_expected,omitempty"`
 }
 
 // StreamCreateResponse answers STREAM.CREATE and, without DidCreate, STREAM.UPDATE.

@@ -132,3 +132,6 @@ func (c *StreamConfig) DropEmptySettings(old *StreamConfig) {
 		c.Metadata = nil
 	}
 }
+
+// ErrConfigChanged refuses an update because the stream no longer has the configuration that the client has edited.
+var ErrConfigChanged = define(20072, 409, "the configuration was changed concurrently; read it again and repeat the update")

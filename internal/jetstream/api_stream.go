@@ -75,11 +75,11 @@ func (c streamCall) update() {
 // conflictsMax is how often an update is repeated because other updates have changed the settings.
 const conflictsMax = 100
 
-// replace proposes a configuration that was derived from old. If another update changes the settings first, the request
-// is handled again, so that it inherits them.
+// replace proposes a configuration that was derived from old. If another update comes first, the request is handled
+// again, so that it inherits the new settings and its condition is checked against them.
 func (c streamCall) replace(old, cfg *api.StreamConfig) {
 	propose := func(release func()) {
-		c.svc.cluster.UpdateStreamIf(c.account.broker.Name(), cfg, old.Settings(), c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
+		c.svc.cluster.UpdateStreamIf(c.account.broker.Name(), cfg, old.Settings(), c.expectedConfig(), c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
 			refused := cluster.Refusal(err)
 			if err == nil || refused != nil { // Otherwise the update may still be applied.
 				release()

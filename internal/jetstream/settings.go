@@ -62,7 +62,7 @@ func (c streamCall) logRemovedSettings(old, updated *api.StreamConfig) {
 	if kv.IsBucket(old.Name) && old.SubjectDeleteMarkerTTL != 0 && updated.SubjectDeleteMarkerTTL == 0 {
 		removed = append(removed, "subject_delete_marker_ttl="+old.SubjectDeleteMarkerTTL.String())
 	}
-	if kv.IsBucket(old.Name) && old.AllowAtomicPublish && !updated.AllowAtomicPublish {
+	if kv.IsBucket(old.Name) && old.AllowAtomicPublish && !updated.AllowAtomicPublish && !c.svc.cluster.Understands(meta.FormatConditions) {
 		removed = append(removed, "allow_atomic=true")
 	}
 	if len(removed) > 0 {
@@ -76,6 +76,10 @@ func (c streamCall) logRemovedSettings(old, updated *api.StreamConfig) {
 func (c streamCall) config(old *api.StreamConfig, req *api.StreamConfigRequest) (*api.StreamConfig, bool) {
 	update := c.tokens[1] == "UPDATE"
 	if len(c.body) > 0 && !c.decode(req) {
+		return nil, false
+	}
+	if req.Expected != nil && old != nil && !api.ConfigEqual(req.Expected, old) {
+		c.refuse(api.ErrConfigChanged)
 		return nil, false
 	}
 	cfg, err := c.resolveConfig(req, old, update)
@@ -199,4 +203,11 @@ func (c streamCall) followDirect(cfg *api.StreamConfig) bool {
 	}
 	cfg.MirrorDirect = origin.Config.AllowDirect
 	return false
+}
+
+// expectedConfig returns the configuration on which an update request is conditional, or nil.
+func (c streamCall) expectedConfig() *api.StreamConfig {
+	var req api.StreamConfigRequest
+	_ = json.Unmarshal(c.body, &req) // The body has been validated.
+	return req.Expected
 }

@@ -74,7 +74,7 @@ func TestProgramsInheritTheOperatorsSettings(t *testing.T) {
 		if want := `stream=KV_b settings="cleat.retain=1h cleat.retain_bytes=100000"`; strings.Count(c.logged(), want) != 1 {
 			t.Errorf("the log does not have exactly one %s", want)
 		}
-		if want := ` subject_delete_marker_ttl=1s allow_atomic=true"`; strings.Count(c.logged(), want) != 1 {
+		if want := ` subject_delete_marker_ttl=1s"`; strings.Count(c.logged(), want) != 1 {
 			t.Errorf("the log does not have exactly one %s", want)
 		}
 

@@ -66,6 +66,9 @@ type UpdateStream struct {
 	// Expected, if set, are the settings from which Config has inherited. If the stream has others by now, the update is
 	// refused with ErrSettingsChanged. It needs FormatSettings.
 	Expected *api.Settings `json:"expected,omitempty"`
+
+	// Base is like Expected, for the whole configuration. It needs FormatConditions.
+	Base *api.StreamConfig `json:"base,omitempty"`
 }
 
 // ErrSettingsChanged refuses an update that would undo a concurrent one. Compare its value, because errors.Is matches

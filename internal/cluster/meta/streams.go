@@ -52,7 +52,7 @@ func (m *Machine) update(tx storage.Tx, c *UpdateStream) *Result {
 	if api.ConfigEqual(&old.Config, &c.Config) {
 		return &Result{Stream: old}
 	}
-	if c.Expected != nil && !c.Expected.Equal(old.Config.Settings()) {
+	if c.Expected != nil && !c.Expected.Equal(old.Config.Settings()) || c.Base != nil && !api.ConfigEqual(c.Base, &old.Config) {
 		return &Result{Err: ErrSettingsChanged}
 	}
 	if err := api.CheckUpdate(&old.Config, &c.Config); err != nil {
