@@ -10,3 +10,15 @@ var (
 	ErrBatchPartsHeld   = define(20032, 412, "a value this close to the size limit needs cluster format 10 in a transaction: upgrade all servers and finalize the upgrade")
 	ErrBatchPartInvalid = define(20033, 400, "invalid batch part: {reason}")
 )
+
+// Conditions in a bucket's atomic batch. Both are values of standard headers that no other server can match, so an older
+// server refuses the batch instead of ignoring the condition (ADR 61).
+const (
+	// Absent, as Nats-Expected-Last-Subject-Sequence, requires that a key has no value: it is new, deleted or expired.
+	Absent = "absent"
+	// CheckOnly, as Nats-Expected-Stream, marks a message that is not stored. Stream names cannot contain a dot.
+	CheckOnly = "cleat.check"
+)
+
+// ErrConditionInvalid refuses a malformed check or condition.
+var ErrConditionInvalid = define(20071, 400, "invalid condition: {reason}")

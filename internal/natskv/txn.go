@@ -51,22 +51,74 @@ func (b *Bucket) Origin(ctx context.Context) (_ *Bucket, err error) {
 	return b, err
 }
 
-// Commit applies one or more steps atomically, and returns the revision of the last write. b must be an Origin. After
-// an error, the transaction may still have been applied, unless Rejected(err) is true.
+// Commit applies one or more steps atomically, and returns the revision of the last write. Without writes, it returns
+// a revision at which the checks held. b must be an Origin. After an error, the transaction may still have been applied,
+// unless Rejected(err) is true.
 func (b *Bucket) Commit(ctx context.Context, ops []Op) (revision uint64, err error) {
-	if err := b.allowAtomic(ctx); err != nil {
-		return 0, err
+	if b.reportsHistory {
+		revision, err = b.commit(ctx, members(ops))
 	}
-	if ops, err = b.resolveAbsent(ctx, ops); err != nil {
-		return 0, err
+	// An older server in the same cluster, or a held format, refuses the batch. So does the limit on its length there.
+	if !b.reportsHistory || HasCode(err, api.ErrAtomicDisabled.ErrCode, api.ErrExpectedStream.ErrCode) ||
+		HasCode(err, api.ErrAtomicTooLarge.ErrCode) && len(ops) == batchLengthMax {
+		revision, err = b.commitStandard(ctx, ops)
 	}
+	switch {
+	case !Denied(err):
+		return revision, err
+	case !slices.ContainsFunc(ops, writes):
+		return b.checkByReading(ctx, ops)
+	}
+	return 0, cmp.Or(b.unreadable(ctx, ops), err)
+}
+
+// batchLengthMax is the server's limit on the writes in a batch. Older servers apply it to all messages.
+const batchLengthMax = 1000
+
+func writes(op Op) bool { return !op.CheckOnly }
+
+// member is one message of an atomic batch.
+type member struct {
+	Op
+	about string // the key that the condition refers to, if it is not Op.Key
+}
+
+// members converts steps to messages. The checks are published to a key that the transaction writes, because the user
+// may lack permission to publish to theirs.
+//
+// An older server would report api.Absent as a conflict. A batch that uses it therefore starts with a check, if
+// necessary an empty one, which such a server refuses with a distinct error.
+func members(ops []Op) []member {
+	var checks, stores []member
+	carrier := Op{Key: ops[max(0, slices.IndexFunc(ops, writes))].Key, CheckOnly: true}
+	for _, op := range ops {
+		if op.CheckOnly {
+			checks = append(checks, member{Op{Key: carrier.Key, CheckOnly: true, Revision: op.Revision, Absent: op.Absent}, op.Key})
+		} else {
+			stores = append(stores, member{Op: op})
+		}
+	}
+	if checks == nil && slices.ContainsFunc(ops, func(op Op) bool { return op.Absent }) {
+		checks = []member{{Op: carrier}}
+	}
+	return append(checks, stores...)
+}
+
+// commit sends one atomic batch.
+func (b *Bucket) commit(ctx context.Context, batch []member) (revision uint64, err error) {
 	var messages []*nats.Msg
 	var largest *PartsError
-	id, batch := nuid.Next(), members(ops)
+	id := nuid.Next()
 	for i, op := range batch {
 		m := b.message(&Entry{Key: op.Key, Value: op.Value, Header: op.Header, Operation: op.Operation}, op.Revision)
 		m.Header.Set(header.BatchID, id)
 		m.Header.Set(header.BatchSequence, strconv.Itoa(i+1))
+		if op.CheckOnly {
+			m.Header.Set(header.ExpectedStream, api.CheckOnly)
+		}
+		if op.Absent {
+			m.Header.Set(header.ExpectedSubjectSeq, api.Absent)
+		}
 		if op.about != "" {
 			m.Header.Set(jetstream.ExpectedLastSubjSeqSubjHeader, b.ReadSubject(op.about))
 		}
@@ -84,41 +136,6 @@ func (b *Bucket) Commit(ctx context.Context, ops []Op) (revision uint64, err err
 		return 0, largest
 	}
 	return revision, err
-}
-
-// allowAtomic enables atomic batches on the bucket if necessary.
-func (b *Bucket) allowAtomic(ctx context.Context) error {
-	if b.Info.Config.AllowAtomicPublish {
-		return nil
-	}
-	now, err := b.Reopen(ctx)
-	if err != nil || now.Info.Config.AllowAtomicPublish {
-		return err
-	}
-	// Without the server's metadata, the update keeps a setting that was added since the configuration was read.
-	cfg := now.Info.Config
-	cfg.AllowAtomicPublish, cfg.Metadata = true, api.WithoutServerMetadata(cfg.Metadata)
-	if _, err = b.js.UpdateStream(ctx, cfg); Denied(err) {
-		return ErrAtomicDenied.Errorf("bucket %s does not have transactions enabled, and you lack the permission to enable them: %w", b.Name, err)
-	}
-	return err
-}
-
-// resolveAbsent returns the steps with each Absent condition expressed as a revision: that of the key's marker, or 0.
-func (b *Bucket) resolveAbsent(ctx context.Context, ops []Op) ([]Op, error) {
-	ops = slices.Clone(ops)
-	for i := range ops {
-		if op := &ops[i]; op.Absent {
-			e, err := b.Newest(ctx, op.Key)
-			if err != nil {
-				return nil, err
-			}
-			if op.Revision = new(uint64); !e.Exists() {
-				op.Revision = &e.Revision
-			}
-		}
-	}
-	return ops, nil
 }
 
 // Newest is like Last, and also works for a user who may watch the key but not get it.

@@ -1,8 +1,10 @@
 package natskv
 
 import (
+	"context"
 	"slices"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -11,19 +13,66 @@ import (
 // marker for the reserved key to carry it.
 const checkSuffix = "._cleat.check"
 
-// member is one message of an atomic batch.
-type member struct {
-	Op
-	about string // the key that Op.Revision refers to, if it is not Op.Key
+// commitStandard is Commit for nats-server, and for cleat before cluster format 12.
+func (b *Bucket) commitStandard(ctx context.Context, ops []Op) (revision uint64, err error) {
+	if !b.Info.Config.AllowAtomicPublish {
+		if err := b.allowAtomic(ctx); err != nil {
+			return 0, err
+		}
+	}
+	if ops, err = b.resolveAbsent(ctx, ops); err != nil {
+		return 0, err
+	}
+	batch := standardMembers(ops)
+	if revision, err = b.commit(ctx, batch); !HasCode(err, api.ErrAtomicDisabled.ErrCode) {
+		return revision, err
+	}
+	if err := b.allowAtomic(ctx); err != nil { // An edit has turned it off since Open.
+		return 0, err
+	}
+	return b.commit(ctx, batch)
 }
 
-// members converts the steps of a transaction to messages.
+// allowAtomic enables atomic batches on the bucket if necessary.
+func (b *Bucket) allowAtomic(ctx context.Context) error {
+	now, err := b.Reopen(ctx)
+	if err != nil || now.Info.Config.AllowAtomicPublish {
+		return err
+	}
+	// Without the server's metadata, the update keeps a setting that was added since the configuration was read.
+	cfg := now.Info.Config
+	cfg.AllowAtomicPublish, cfg.Metadata = true, api.WithoutServerMetadata(cfg.Metadata)
+	if _, err = b.js.UpdateStream(ctx, cfg); Denied(err) {
+		return ErrAtomicDenied.Errorf("bucket %s does not have transactions enabled, and you lack the permission to enable them: %w", b.Name, err)
+	}
+	return err
+}
+
+// resolveAbsent returns the steps with each Absent condition expressed as a revision: that of the key's marker, or 0.
+func (b *Bucket) resolveAbsent(ctx context.Context, ops []Op) ([]Op, error) {
+	ops = slices.Clone(ops)
+	for i := range ops {
+		if op := &ops[i]; op.Absent {
+			e, err := b.Newest(ctx, op.Key)
+			if err != nil {
+				return nil, err
+			}
+			if op.Revision = new(uint64); !e.Exists() {
+				op.Revision = &e.Revision
+			}
+			op.Absent = false
+		}
+	}
+	return ops, nil
+}
+
+// standardMembers converts the steps of a transaction to messages.
 //
 // A check step writes nothing, so its condition must travel in another message. Each message can carry one expected
 // revision, for any key, so the check is attached to a write that has no condition of its own. That write must not come
 // after the first write to the checked key, because the server rejects a condition on a key that the batch has already
 // written. If no write qualifies, a delete marker on a reserved key is added to carry the check.
-func members(steps []Op) (all []member) {
+func standardMembers(steps []Op) (all []member) {
 	for _, s := range steps {
 		if !s.CheckOnly {
 			all = append(all, member{Op: s})

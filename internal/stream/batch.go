@@ -52,13 +52,13 @@ type ahead struct {
 	ids         map[string]bool
 }
 
-// applyBatch stores all messages of a batch, or none if one of them is rejected.
-func (a *apply) applyBatch(kind Kind, parts []publishParts, r *Result) error {
+// applyBatch stores all messages of a batch, or none if one of them is rejected or a check fails.
+func (a *apply) applyBatch(kind Kind, checks, parts []publishParts, r *Result) error {
 	switch {
 	case a.set == nil:
 		r.Err = api.ErrUnavailable
 		return nil
-	case !a.set.Config.AllowAtomicPublish:
+	case kind != KindTxn && !a.set.Config.AllowAtomicPublish:
 		r.Err = api.ErrAtomicDisabled
 		return nil
 	}
@@ -67,13 +67,16 @@ func (a *apply) applyBatch(kind Kind, parts []publishParts, r *Result) error {
 			return err
 		}
 	}
+	if err := a.expireForChecks(checks, r); err != nil || r.Err != nil {
+		return err
+	}
 	all := make([]publish, len(parts))
 	a.ahead = ahead{subjects: make(map[string]uint64), ids: make(map[string]bool)}
 	defer func() { a.ahead = ahead{} }()
 	for i := range parts {
 		all[i] = publish{publishParts: parts[i], parsed: new(header.Parsed), batched: true, published: true}
-		all[i].bare = kind == KindBareBatch && !header.Has(parts[i].header, header.BatchID)
-		if err := a.checkBatchMember(&all[i], r); err != nil {
+		all[i].bare = kind != KindBatch && !header.Has(parts[i].header, header.BatchID)
+		if err := a.checkBatchMember(kind, &all[i], r); err != nil {
 			return err
 		}
 		if r.Err != nil && planted.BatchInPart.On() {
@@ -82,6 +85,11 @@ func (a *apply) applyBatch(kind Kind, parts []publishParts, r *Result) error {
 		}
 		if r.Err != nil {
 			return nil
+		}
+	}
+	for _, c := range checks { // After the writes, so that a repeated transaction is a duplicate and not a conflict.
+		if err := a.checkCondition(string(c.subject), c.data, r); err != nil || r.Err != nil {
+			return err
 		}
 	}
 	a.ahead = ahead{}
@@ -105,7 +113,7 @@ func (a *apply) applyBatch(kind Kind, parts []publishParts, r *Result) error {
 }
 
 // checkBatchMember checks whether a message can be stored after the earlier members of its batch.
-func (a *apply) checkBatchMember(p *publish, r *Result) error {
+func (a *apply) checkBatchMember(kind Kind, p *publish, r *Result) error {
 	a.prepare(p)
 	if p.bare {
 		p.header = withoutConditions(p.header) // p.parsed still has the conditions.
@@ -131,6 +139,16 @@ func (a *apply) checkBatchMember(p *publish, r *Result) error {
 		return nil
 	}
 	p.prior, _ = a.tx.Subject(p.name)
+	if kind == KindTxn && string(p.parsed.ExpectedSubjectSeq) == api.Absent {
+		if about != p.name { // Only checks are authorized to read other keys.
+			r.Err = api.ErrConditionInvalid.With("a write can require only its own key to be absent; use a check")
+			return nil
+		}
+		if err := a.checkCondition(about, p.parsed.ExpectedSubjectSeq, r); err != nil || r.Err != nil {
+			return err
+		}
+		p.parsed.ExpectedSubjectSeq, p.parsed.ExpectedSubject = nil, nil
+	}
 	if r.Err = a.checkExpectations(p); r.Err != nil {
 		return nil
 	}

@@ -360,7 +360,9 @@ func (a *apply) execute(command []byte, r *Result) error {
 		if err != nil {
 			return err
 		}
-		return a.applyBatch(kind, all, r)
+		return a.applyBatch(kind, nil, all, r)
+	case KindTxn:
+		return a.applyTxn(body, r)
 	case KindFast:
 		return a.applyFast(body, r)
 	case KindScheduled:

@@ -58,6 +58,9 @@ func messagesOf(command []byte) ([]publishParts, error) {
 		return []publishParts{p}, err
 	case KindBatch, KindBareBatch:
 		return decodeBatch(body)
+	case KindTxn:
+		_, writes, err := decodeTxn(body)
+		return writes, err
 	case KindFast:
 		return decodeBatch(body[1:])
 	case KindCopied:

@@ -47,6 +47,12 @@ func (r ReadScope) Affects(command []byte, key func([]byte)) (all bool) {
 			all = all || set.affects(p, key)
 		}
 		return all || err != nil
+	case KindTxn:
+		checks, writes, err := decodeTxn(body)
+		for _, p := range append(checks, writes...) { // A check may expire its key.
+			all = all || set.affects(p, key)
+		}
+		return all || err != nil
 	case KindCompare, KindLeaseRenewed:
 		return false
 	case KindConsumer, KindConsumerGone, KindConsumerState:

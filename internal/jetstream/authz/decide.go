@@ -1,6 +1,7 @@
 package authz
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -252,6 +253,10 @@ func (c *Sender) putHeaders(r *Request) *api.Error {
 	// The result of a condition on another key reveals whether that key exists, and its revision.
 	if other := r.header(header.ExpectedSubject); c.grants != nil && other != "" && !c.CanPublish(other) && !c.MayRead(self, other) {
 		reads = other
+	}
+	// A check reads its key. The bucket's own server verifies that too, but does not know the users of other domains.
+	if checked := cmp.Or(string(h.ExpectedSubject), r.subject); string(h.ExpectedStream) == api.CheckOnly && h.ExpectedSubjectSeq != nil && !c.MayRead(self, checked) {
+		reads = checked
 	}
 	if reads != "" && !c.MayRead(self, reads) {
 		r.action = grant.Read

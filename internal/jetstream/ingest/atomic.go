@@ -54,6 +54,10 @@ type atomicBatch struct {
 	joining joined
 	bare    bool // some member was sent in parts
 
+	txn     bool // see Handler.transacts
+	checks  batchBody
+	checked uint64 // checks have a batch sequence, but do not count as members
+
 	// failed is the error of a rejected message that had no reply subject, so the publisher could not be told. The
 	// batch is then emptied, and is kept only to return this error to the next message with a reply subject, usually
 	// the commit.
@@ -79,10 +83,11 @@ func (b *batchBody) add(subject string, header, data []byte) {
 	b.size += len(*last)
 }
 
-// take handles a message of the atomic batch id. why is the error if Handler.admit has rejected the message, and
+// take handles a message of an atomic batch. why is the error if Handler.admit has rejected the message, and
 // otherwise nil.
-func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
-	one, refused, over := b.add(m, id, why)
+func (b *atomicBatches) take(m *broker.Msg, h *stream.Header, why *api.Error) {
+	id := string(h.BatchID)
+	one, refused, over := b.add(m, h, id, why)
 	switch {
 	case refused != nil:
 		b.h.refuse(m, refused)
@@ -95,7 +100,7 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 		if b.h.bucket {
 			w.op = opstats.Begin(opstats.Put)
 		}
-		w.work = b.h.writes.Add(m.Out, one.body.size)
+		w.work = b.h.writes.Add(m.Out, one.body.size+one.checks.size)
 		b.h.stream.Propose(one.command(), w)
 	default:
 		tracedMessageOf(m).done(b.h, nil, nil)
@@ -106,7 +111,7 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 // add appends a message to its batch. It returns the complete batch if the message commits it, or an error if the
 // message is refused. The why parameter is the error from Handler.admit, if any. The last result reports whether this
 // message caused the batch to be abandoned.
-func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
+func (b *atomicBatches) add(m *broker.Msg, h *stream.Header, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
 	at, refused := positionOf(m.Header)
 	commit := string(header.Get(m.Header, header.BatchCommit))
 	switch {
@@ -122,6 +127,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 	if refused != nil {
 		return nil, refused, false
 	}
+	// An "eob" message ends the batch without being stored.
 	last := commit != "" || m.Reply != ""
 	if one.failed != nil {
 		if last {
@@ -129,28 +135,22 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		}
 		return nil, one.failed, false
 	}
-	if refused = cmp.Or(one.admit(m, at, commit), b.h.opts.CheckLevel(m)); refused == nil && commit != "eob" {
-		if refused = why; refused == nil && at.part {
-			refused = b.checkPart(m, at, commit)
-		}
-		if refused == nil {
-			refused = b.hold(one, m)
+	isCheck := one.txn && string(h.ExpectedStream) == api.CheckOnly
+	if refused = cmp.Or(one.admit(m, at, commit, isCheck), b.h.opts.CheckLevel(m)); refused == nil && commit != "eob" {
+		if refused = why; refused == nil && isCheck {
+			refused = b.addCheck(one, m, h, at)
+		} else if refused == nil {
+			refused = b.addWrite(one, m, at, commit)
 		}
 		if refused != nil && !last {
 			b.h.opts.Tenant.BatchBytes.Add(-one.held)
-			one.failed, one.body, one.joining, one.held = refused, batchBody{}, joined{}, 0
+			*one = atomicBatch{idle: one.idle, failed: refused}
 			return nil, refused, true
 		}
 	}
 	if refused != nil {
 		b.drop(key)
 		return nil, refused, true
-	}
-	if at.part {
-		one.addPart(m, at)
-	} else if commit != "eob" { // An "eob" message ends the batch without being stored.
-		one.members++
-		one.body.add(m.Subject, header.RemoveFirst(m.Header, api.RequiredLevelHeader), m.Data)
 	}
 	if commit == "" {
 		one.idle.Reset(batchIdleFor)
@@ -160,16 +160,34 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 	return one, nil, false
 }
 
-// hold reserves buffer space for a message until its batch is complete.
-func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
+// addWrite appends a message, or a part of one, to its batch.
+func (b *atomicBatches) addWrite(one *atomicBatch, m *broker.Msg, at position, commit string) *api.Error {
+	if at.part {
+		if refused := b.checkPart(m, at, commit); refused != nil {
+			return refused
+		}
+	}
 	if !b.h.stream.Fits(proposalOf(m), one.body.size+len(one.joining.data)) {
 		return api.ErrAccountResourcesExceeded
 	}
-	n := int64(len(m.Subject) + len(m.Header) + len(m.Data))
-	if !b.h.opts.Tenant.BatchBytes.Take(n) {
+	if refused := b.hold(one, len(m.Subject)+len(m.Header)+len(m.Data)); refused != nil {
+		return refused
+	}
+	if at.part {
+		one.addPart(m, at)
+	} else {
+		one.members++
+		one.body.add(m.Subject, header.RemoveFirst(m.Header, api.RequiredLevelHeader), m.Data)
+	}
+	return nil
+}
+
+// hold reserves buffer space until the batch is complete.
+func (b *atomicBatches) hold(one *atomicBatch, bytes int) *api.Error {
+	if !b.h.opts.Tenant.BatchBytes.Take(int64(bytes)) {
 		return api.ErrAtomicTooManyInflight
 	}
-	one.held += n
+	one.held += int64(bytes)
 	return nil
 }
 
@@ -191,7 +209,7 @@ func (b *atomicBatches) find(key batchKey, at position) (*atomicBatch, *api.Erro
 	case !b.h.opts.Tenant.AtomicBatches.Take(1):
 		return nil, api.ErrAtomicTooManyInflight
 	}
-	one := &atomicBatch{}
+	one := &atomicBatch{txn: b.h.transacts()}
 	one.idle = time.AfterFunc(batchIdleFor, func() {
 		b.mu.Lock()
 		late := b.all[key] == one
@@ -212,14 +230,14 @@ func (b *atomicBatches) find(key batchKey, at position) (*atomicBatch, *api.Erro
 }
 
 // admit returns an error if a message is out of order, has an invalid commit header, or makes the batch too large.
-func (b *atomicBatch) admit(m *broker.Msg, at position, commit string) *api.Error {
-	size := b.body.size + len(b.joining.data) + len(m.Subject) + len(m.Header) + len(m.Data)
+func (b *atomicBatch) admit(m *broker.Msg, at position, commit string, isCheck bool) *api.Error {
+	size := b.body.size + b.checks.size + len(b.joining.data) + len(m.Subject) + len(m.Header) + len(m.Data)
 	switch {
-	case commit != "" && commit != "1" && (commit != "eob" || at.part):
+	case commit != "" && commit != "1" && (commit != "eob" || at.part || isCheck):
 		return api.ErrAtomicCommitInvalid
-	case at.member != b.members+1, at.member == 1 && commit == "eob", !b.joining.expects(m.Subject, at):
+	case at.member != b.members+b.checked+1, at.member == 1 && commit == "eob", !b.joining.expects(m.Subject, at):
 		return api.ErrAtomicIncomplete
-	case at.member > batchMembersMax && commit != "eob", size > batchBodyMax:
+	case b.members >= batchMembersMax && commit != "eob" && !isCheck, size > batchBodyMax:
 		return api.ErrAtomicTooLarge.With(batchMembersMax)
 	}
 	return nil

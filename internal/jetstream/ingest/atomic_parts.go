@@ -108,6 +108,9 @@ func bareHeader(block []byte) []byte {
 
 // command returns the command that stores the batch.
 func (b *atomicBatch) command() []byte {
+	if b.txn {
+		return stream.EncodeTxn(b.checks.pieces, b.body.pieces)
+	}
 	if b.bare {
 		return stream.EncodeBareBatch(b.body.pieces...)
 	}

@@ -163,8 +163,8 @@ func (g *Handler) publish(m *broker.Msg) {
 		g.fast.take(m, refused)
 		return
 	}
-	if len(h.BatchID) > 0 && cfg.AllowAtomicPublish { // Without AllowAtomicPublish, the state machine refuses it.
-		g.batches.take(m, string(h.BatchID), refused)
+	if len(h.BatchID) > 0 && (cfg.AllowAtomicPublish || g.transacts()) { // Otherwise the state machine refuses it.
+		g.batches.take(m, &h, refused)
 		return
 	}
 	w := publishWaiters.Get().(*publishWaiter)

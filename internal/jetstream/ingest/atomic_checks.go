@@ -1,0 +1,62 @@
+package ingest
+
+import (
+	"fmt"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// transacts reports whether the stream's atomic batches are proposed as stream.KindTxn. Otherwise they behave as on
+// nats-server, which refuses checks and api.Absent.
+func (g *Handler) transacts() bool { return g.bucket && g.opts.Understands(meta.FormatConditions) }
+
+// check is a message of an atomic batch that stores nothing; see api.CheckOnly.
+type check struct {
+	subject   string
+	condition []byte // nil if it checks nothing; clients detect an older server with such a message
+}
+
+// parseCheck validates and authorizes a check. Its key is that of the expected subject header, because a sender may
+// check keys to which it may not publish.
+func (g *Handler) parseCheck(m *broker.Msg, h *stream.Header, at position) (c check, refused *api.Error) {
+	c = check{string(h.ExpectedSubject), h.ExpectedSubjectSeq}
+	switch {
+	case at.part || len(m.Data) > 0 || h.Marker != header.Value:
+		return c, api.ErrConditionInvalid.With("a check stores nothing, so it cannot have a value or an operation")
+	case h.MsgID != nil || h.ExpectedSeq != nil || h.ExpectedMsgID != nil || header.Has(h.Block, header.Lease):
+		return c, api.ErrConditionInvalid.With("a message id, a lease or a condition on the whole bucket belongs on a write, not on a check")
+	case c.subject == "" && c.condition == nil:
+		return c, nil
+	case !stream.ValidCondition(c.condition):
+		return c, api.ErrConditionInvalid.With(header.ExpectedSubjectSeq + " must be a revision or " + api.Absent)
+	case c.subject == "":
+		c.subject = m.Subject
+	}
+	// A mistyped subject would otherwise always be absent.
+	if !subject.ValidLiteral(c.subject) || !api.SubjectsOverlap(g.stream.Config().Subjects, []string{c.subject}) {
+		return c, api.ErrConditionInvalid.With(fmt.Sprintf("%.100q is not the subject of a key in this bucket; use $KV.BUCKET.KEY", c.subject))
+	}
+	if by := g.opts.Server.SenderOf(m); by.Restricted() && !by.MayRead(&api.StreamSource{Name: g.stream.Name()}, c.subject) {
+		return c, api.ErrKeysDenied.With(fmt.Sprintf("the user may not read %q, so it cannot check it", c.subject))
+	}
+	return c, nil
+}
+
+// addCheck appends a check to its batch.
+func (b *atomicBatches) addCheck(one *atomicBatch, m *broker.Msg, h *stream.Header, at position) *api.Error {
+	c, refused := b.h.parseCheck(m, h, at)
+	if refused != nil {
+		return refused
+	}
+	if one.checked++; c.condition == nil {
+		return nil
+	}
+	before := one.checks.size
+	one.checks.add(c.subject, nil, c.condition)
+	return b.hold(one, one.checks.size-before)
+}
