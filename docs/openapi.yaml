@@ -3,8 +3,9 @@ info:
   title: cleat HTTP API
   version: "1"
   description: >
-    Gets, puts, deletes, lists and watches the keys of a bucket. Each request acts as a client with the request's
-    credentials. The server offers the API if its configuration has kv { http: "HOST:PORT" }.
+    Gets, puts, deletes, lists and watches the keys of a bucket, commits transactions and manages leases. Each request
+    acts as a client with the request's credentials.
+    The server offers the API if its configuration has kv { http: "HOST:PORT" }.
 security: [{}, {basic: []}, {bearer: []}]
 paths:
   /v1/kv/:
@@ -104,6 +105,8 @@ paths:
           description: The key's TTL in whole seconds, as a number or a duration. The bucket must have a marker TTL.
           schema: {type: string, example: 30s}
         - $ref: "#/components/parameters/message"
+        - $ref: "#/components/parameters/messageID"
+        - $ref: "#/components/parameters/lease"
       requestBody:
         description: The value. The content type is ignored.
         content:
@@ -124,6 +127,8 @@ paths:
       summary: Write a delete marker, even if the key does not exist
       parameters:
         - $ref: "#/components/parameters/message"
+        - $ref: "#/components/parameters/messageID"
+        - $ref: "#/components/parameters/lease"
       responses:
         "200": {$ref: "#/components/responses/Written"}
         "400": {$ref: "#/components/responses/Invalid"}
@@ -132,6 +137,106 @@ paths:
         "404": {$ref: "#/components/responses/NotFound"}
         "412": {$ref: "#/components/responses/Conflict"}
         "413": {$ref: "#/components/responses/TooLarge"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+        "507": {$ref: "#/components/responses/Full"}
+  /v1/txn/{bucket}:
+    parameters:
+      - $ref: "#/components/parameters/bucket"
+      - $ref: "#/components/parameters/inbox"
+    post:
+      operationId: transact
+      summary: Check and change several keys atomically
+      parameters:
+        - $ref: "#/components/parameters/message"
+        - $ref: "#/components/parameters/messageID"
+        - $ref: "#/components/parameters/lease"
+      requestBody:
+        required: true
+        description: At most 4 MiB and 1,000 writes. The content type is ignored.
+        content:
+          application/json: {schema: {$ref: "#/components/schemas/Transaction"}}
+      responses:
+        "200":
+          description: All conditions held, and all writes are committed.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Committed"}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "412": {$ref: "#/components/responses/Conflict"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+        "507": {$ref: "#/components/responses/Full"}
+  /v1/leases/{bucket}:
+    parameters:
+      - $ref: "#/components/parameters/bucket"
+      - $ref: "#/components/parameters/inbox"
+    get:
+      operationId: listLeases
+      summary: List the leases and sessions, sorted by id
+      responses:
+        "200":
+          description: The bucket's leases.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Leases"}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    post:
+      operationId: grantLease
+      summary: Create a lease
+      parameters:
+        - {name: ttl, in: query, required: true, description: "Whole seconds, as a number or a duration.", schema: {type: string, example: 30s}}
+      responses:
+        "200":
+          description: The new lease.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Lease"}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+        "507": {$ref: "#/components/responses/Full"}
+  /v1/leases/{bucket}/{id}:
+    parameters:
+      - $ref: "#/components/parameters/bucket"
+      - $ref: "#/components/parameters/inbox"
+      - {name: id, in: path, required: true, schema: {type: string}}
+    put:
+      operationId: renewLease
+      summary: Restart the TTL of a lease
+      responses:
+        "200":
+          description: The renewed lease.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Lease"}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+    delete:
+      operationId: revokeLease
+      summary: End a lease and delete its keys
+      parameters:
+        - $ref: "#/components/parameters/message"
+      responses:
+        "200":
+          description: The lease has ended.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Revoked"}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
         "503": {$ref: "#/components/responses/Unavailable"}
         "504": {$ref: "#/components/responses/Unknown"}
         "507": {$ref: "#/components/responses/Full"}
@@ -150,6 +255,16 @@ components:
       name: message
       in: query
       description: The reason for the change, on one line. The bucket must be audited.
+      schema: {type: string}
+    messageID:
+      name: Nats-Msg-Id
+      in: header
+      description: A unique id. Repeating the request within the bucket's duplicate window, normally two minutes, succeeds and changes nothing.
+      schema: {type: string}
+    lease:
+      name: Cleat-Lease
+      in: header
+      description: The id of a lease. The keys that the request puts are deleted when it ends.
       schema: {type: string}
     lastEventID:
       name: Last-Event-ID
@@ -183,7 +298,7 @@ components:
       content:
         application/json: {schema: {$ref: "#/components/schemas/Error"}}
     NotFound:
-      description: The bucket or the key does not exist.
+      description: The bucket, the key or the lease does not exist.
       content:
         application/json: {schema: {$ref: "#/components/schemas/Error"}}
     Gone:
@@ -245,6 +360,52 @@ components:
       properties:
         keys: {type: array, items: {$ref: "#/components/schemas/ListedKey"}}
         next: {type: string, description: The after parameter of the next page. The last page has none.}
+    Transaction:
+      type: object
+      required: [steps]
+      additionalProperties: false
+      properties:
+        steps: {type: array, minItems: 1, items: {$ref: "#/components/schemas/Step"}}
+    Step:
+      type: object
+      description: A step has at most one of revision and absent, and a check has one. A key's conditions cannot follow a write of it.
+      required: [op, key]
+      additionalProperties: false
+      properties:
+        op: {type: string, enum: [put, delete, purge, check]}
+        key: {type: string}
+        revision: {type: integer, format: int64, minimum: 0, description: "The key must be at this revision. 0 means no entry, not even a marker."}
+        absent: {type: boolean, description: "The key must be new, deleted or expired."}
+        value: {type: string, description: Required for a put.}
+        encoding: {type: string, enum: [text, base64], description: For a put. The default is text.}
+        ttl: {type: string, example: 30s, description: For a put.}
+        lease: {type: string, description: For a put. It overrides Cleat-Lease.}
+    Committed:
+      type: object
+      required: [changes]
+      properties:
+        revision: {type: integer, format: int64, description: "Of the last write, or without writes one at which the checks held. A duplicate has none."}
+        changes: {type: integer, description: "The number of writes, whose revisions are consecutive."}
+        duplicate: {type: boolean, description: An earlier request with this Nats-Msg-Id was committed.}
+    Lease:
+      type: object
+      required: [id, ttl_seconds, remaining_seconds, keys, session]
+      properties:
+        id: {type: string}
+        ttl_seconds: {type: number}
+        remaining_seconds: {type: number}
+        keys: {type: integer}
+        session: {type: boolean, description: It holds the ephemeral keys of a connection.}
+    Leases:
+      type: object
+      required: [leases]
+      properties:
+        leases: {type: array, items: {$ref: "#/components/schemas/Lease"}}
+    Revoked:
+      type: object
+      required: [deleted]
+      properties:
+        deleted: {type: integer, description: The number of keys.}
     Events:
       type: string
       description: Server-sent events. Each has a revision as its id and an Event as its data.

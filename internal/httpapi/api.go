@@ -26,8 +26,6 @@ import (
 )
 
 const (
-	pathPrefix = "/v1/kv/"
-
 	// inboxHeader is the HTTP header that sets a custom inbox prefix, for a user who may not subscribe to _INBOX.
 	inboxHeader = "Cleat-Inbox-Prefix"
 
@@ -61,7 +59,7 @@ type call struct {
 	r      *http.Request
 	ctx    context.Context // canceled with the cause if the server denies a permission
 	query  url.Values
-	key    string
+	key    string // or the id of a lease
 	js     jetstream.JetStream
 	bucket *natskv.Bucket // nil for the list of buckets
 
@@ -88,20 +86,8 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 	if err := h.checkOrigin(w, r); err != nil {
 		return err
 	}
-	// Keys may contain slashes in any position, so the path is not cleaned.
-	path, ok := strings.CutPrefix(r.URL.Path, pathPrefix)
-	bucket, key, _ := strings.Cut(path, "/")
-	root := r.URL.Path == pathPrefix || r.URL.Path+"/" == pathPrefix
-	switch {
-	case root:
-		key = ""
-	case !ok || bucket == "":
-		return failf(http.StatusNotFound, "unknown path: use %s, %[1]sBUCKET or %[1]sBUCKET/KEY", pathPrefix)
-	case !kv.ValidBucket(bucket):
-		return failf(http.StatusBadRequest, "invalid bucket name %q: use letters, digits, - and _", bucket)
-	}
-	c := &call{h: h, w: w, r: r, key: key}
-	action, err := c.route(root)
+	c := &call{h: h, w: w, r: r}
+	bucket, action, err := c.route()
 	if action == nil {
 		return err
 	}
@@ -114,7 +100,7 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer js.Conn().Close()
-	if c.js = js; !root {
+	if c.js = js; bucket != "" {
 		c.bucket, err = natskv.Open(ctx, js, bucket)
 	}
 	if err == nil {
@@ -127,54 +113,6 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 		return denied
 	}
 	return err
-}
-
-// route validates the request and returns the function that serves it. It answers an OPTIONS request itself, and then
-// returns nil, nil.
-func (c *call) route(root bool) (action func() error, err error) {
-	if c.query, err = url.ParseQuery(c.r.URL.RawQuery); err != nil {
-		return nil, failf(http.StatusBadRequest, "invalid query: %v", err)
-	}
-	allowed := "GET, HEAD, OPTIONS"
-	if c.key != "" {
-		allowed += ", PUT, DELETE"
-	}
-	watch := c.query.Has("watch") || strings.Contains(c.r.Header.Get("Accept"), eventStream)
-	var parameters []string
-	switch method := c.r.Method; {
-	case !slices.Contains(strings.Split(allowed, ", "), method):
-		c.w.Header().Set("Allow", allowed)
-		return nil, failf(http.StatusMethodNotAllowed, "method %s is not allowed here: use %s", method, allowed)
-	case method == http.MethodOptions:
-		c.w.Header().Set("Allow", allowed)
-		c.w.Header().Set("Access-Control-Allow-Methods", allowed)
-		c.w.Header().Set("Access-Control-Allow-Headers", "Authorization, Content-Type, If-Match, If-None-Match, Last-Event-ID, "+inboxHeader)
-		limitWrite(c.w)
-		c.w.WriteHeader(http.StatusNoContent)
-		return nil, nil
-	case c.key != "" && !kv.ValidKey(c.key):
-		return nil, failf(http.StatusBadRequest, "invalid key %q: use letters, digits, - / _ = and single dots between them", c.key)
-	case method == http.MethodPut:
-		action, parameters = c.put, []string{"ttl", "message"}
-	case method == http.MethodDelete:
-		action, parameters = c.delete, []string{"message"}
-	case root:
-		action = c.listBuckets
-	case watch && method == http.MethodGet && c.key != "":
-		action, parameters = c.watch, []string{"watch"}
-	case watch && method == http.MethodGet:
-		action, parameters = c.watch, []string{"watch", "filter"}
-	case c.key != "":
-		action = c.get
-	default:
-		action, parameters = c.list, []string{"filter", "after", "limit", "values"}
-	}
-	for name, values := range c.query { // order: any offender will do
-		if !slices.Contains(parameters, name) || len(values) > 1 {
-			return nil, failf(http.StatusBadRequest, "unknown or repeated query parameter %q: this request accepts %q", name, parameters)
-		}
-	}
-	return action, nil
 }
 
 // checkOrigin refuses a request from a web page unless the page's origin is in AllowedOrigins. The API serves no pages

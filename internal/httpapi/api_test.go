@@ -67,7 +67,10 @@ func newSite(t *testing.T, config string, login ...nats.Option) *site {
 // send makes a request such as "PUT B/key value", with headers such as "If-Match: *".
 func (s *site) send(request string, headers ...string) (*http.Response, error) {
 	parts := append(strings.SplitN(request, " ", 3), "")
-	r := must(http.NewRequestWithContext(s.Context(), parts[0], s.url+"/v1/kv/"+parts[1], strings.NewReader(parts[2])))
+	if !strings.HasPrefix(parts[1], "/v1/") {
+		parts[1] = "/v1/kv/" + parts[1]
+	}
+	r := must(http.NewRequestWithContext(s.Context(), parts[0], s.url+parts[1], strings.NewReader(parts[2])))
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
 		if r.Header.Set(name, value); name == "Host" {

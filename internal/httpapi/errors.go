@@ -51,7 +51,7 @@ func statusOf(err error) int {
 		return http.StatusNotFound
 	case errors.Is(err, nats.ErrMaxPayload):
 		return http.StatusRequestEntityTooLarge
-	case errors.Is(err, natskv.ErrMirrorOfMirror):
+	case errors.Is(err, natskv.ErrMirrorOfMirror), errors.Is(err, natskv.ErrForeignOrigin):
 		return http.StatusBadRequest
 	case natskv.Conflict(err):
 		return http.StatusPreconditionFailed
@@ -61,6 +61,14 @@ func statusOf(err error) int {
 		return api.Code
 	}
 	return http.StatusServiceUnavailable
+}
+
+// unlessUnknown returns the error of a write, with status 504 if the write may have been applied.
+func unlessUnknown(err error) error {
+	if natskv.Rejected(err) {
+		return err
+	}
+	return failf(http.StatusGatewayTimeout, "the outcome of the write is unknown: %v", err)
 }
 
 // lineTooLong reports whether the server has closed a connection because a protocol line exceeded max_control_line. It

@@ -4,15 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"net/http"
 	"strconv"
-	"time"
-	"unicode/utf8"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -22,11 +20,11 @@ func (c *call) setETag(revision uint64) {
 	c.w.Header()["ETag"] = []string{`"` + strconv.FormatUint(revision, 10) + `"`}
 }
 
-func (c *call) conflict(e *natskv.Entry) error {
+func conflict(e *natskv.Entry) error {
 	if !e.Exists() {
-		return failf(http.StatusPreconditionFailed, "key %s does not exist", c.key)
+		return failf(http.StatusPreconditionFailed, "key %s does not exist", e.Key)
 	}
-	return failf(http.StatusPreconditionFailed, "key %s exists, at revision %d", c.key, e.Revision)
+	return failf(http.StatusPreconditionFailed, "key %s exists, at revision %d", e.Key, e.Revision)
 }
 
 func (c *call) get() error {
@@ -41,7 +39,7 @@ func (c *call) get() error {
 	case !e.Exists():
 		return failf(http.StatusNotFound, "key not found: %s", c.key)
 	case p.evaluate(true, e.Revision) == http.StatusPreconditionFailed:
-		return c.conflict(e)
+		return conflict(e)
 	}
 	c.setETag(e.Revision)
 	if p.evaluate(true, e.Revision) == http.StatusNotModified {
@@ -57,51 +55,28 @@ func (c *call) get() error {
 }
 
 func (c *call) put() error {
-	if encoding := c.r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" || c.r.Header.Get("Content-Range") != "" {
-		return failf(http.StatusBadRequest, "Content-Encoding and Content-Range are not supported: send the whole value as it is")
-	}
-	limit := c.bucket.Conn().MaxPayload()
-	value, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, limit))
-	if errors.As(err, new(*http.MaxBytesError)) {
-		return failf(http.StatusRequestEntityTooLarge, "the value exceeds the server's max_payload of %d bytes", limit)
-	} else if err != nil {
-		return failf(http.StatusBadRequest, "cannot read the value: %v", err)
+	value, err := c.readBody("the value", "the server's max_payload", c.bucket.Conn().MaxPayload())
+	if err != nil {
+		return err
 	}
 	return c.write(&natskv.Entry{Key: c.key, Value: value})
 }
 
-func (c *call) delete() error { return c.write(&natskv.Entry{Key: c.key, Operation: kv.Delete}) }
-
-// writeHeader returns the NATS headers for the parameters ttl and message.
-func (c *call) writeHeader() (nats.Header, error) {
-	h, cfg := nats.Header{}, &c.bucket.Info.Config
-	if cfg.Mirror != nil && len(c.query) > 0 { // Whether the write would honor them depends on the origin's settings.
-		return nil, failf(http.StatusBadRequest, "bucket %s is a mirror: send a write with ttl or message to its origin", c.bucket.Name)
+// readBody returns the request's body. what and bound name the body and its limit in errors.
+func (c *call) readBody(what, bound string, limit int64) ([]byte, error) {
+	if encoding := c.r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" || c.r.Header.Get("Content-Range") != "" {
+		return nil, failf(http.StatusBadRequest, "Content-Encoding and Content-Range are not supported: send the whole value as it is")
 	}
-	if text := c.query.Get("ttl"); c.query.Has("ttl") {
-		ttl, err := time.ParseDuration(text)
-		if seconds, errSeconds := strconv.ParseUint(text, 10, 32); errSeconds == nil {
-			ttl, err = time.Duration(seconds)*time.Second, nil
-		}
-		switch shortest := natskv.ShortestTTL(cfg); {
-		case err != nil || ttl < time.Second || ttl%time.Second != 0:
-			return nil, failf(http.StatusBadRequest, "invalid ttl %q: use whole seconds, as in 90, 90s or 1h30m", text)
-		case !cfg.AllowMsgTTL || ttl < shortest:
-			return nil, failf(http.StatusBadRequest, "bucket %s does not allow a TTL of %v; to allow it: cleat kv edit %[1]s --marker-ttl 1s", c.bucket.Name, ttl)
-		}
-		h.Set(jetstream.MsgTTLHeader, ttl.String())
+	body, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, limit))
+	if errors.As(err, new(*http.MaxBytesError)) {
+		return nil, failf(http.StatusRequestEntityTooLarge, "%s exceeds %s of %d bytes", what, bound, limit)
+	} else if err != nil {
+		return nil, failf(http.StatusBadRequest, "cannot read %s: %v", what, err)
 	}
-	switch message := c.query.Get("message"); {
-	case message == "":
-	case !api.ValidMessage(message) || !utf8.ValidString(message):
-		return nil, failf(http.StatusBadRequest, "invalid message: use one line of at most %d bytes", api.MessageBytesMax)
-	case cfg.Metadata[api.MetadataAudit] != "true":
-		return nil, failf(http.StatusBadRequest, "a message needs an audited bucket; to enable audit: cleat kv edit %s --audit", c.bucket.Name)
-	default:
-		h.Set(api.HeaderMessage, message)
-	}
-	return h, nil
+	return body, nil
 }
+
+func (c *call) delete() error { return c.write(&natskv.Entry{Key: c.key, Operation: kv.Delete}) }
 
 // write stores an entry. It evaluates preconditions on the key's latest entry, and then makes the write a
 // compare-and-swap on that revision. After a conflict it evaluates them again.
@@ -116,9 +91,14 @@ func (c *call) write(e *natskv.Entry) error {
 	ctx, cancel := context.WithTimeout(c.ctx, c.h.Timeout)
 	defer cancel()
 	for first := true; ; first = false {
-		expected, final, err := c.expectedRevision(ctx, p, first)
-		if err != nil {
-			return err
+		expected, final, unmet := c.expectedRevision(ctx, p, first)
+		if unmet != nil {
+			if statusOf(unmet) != http.StatusPreconditionFailed || e.Header.Get(header.MsgID) == "" {
+				return unmet
+			}
+			// An earlier attempt of this write may be what has changed the key. The server recognizes a duplicate
+			// before it compares revisions, so an impossible revision asks for that and stores nothing.
+			expected = new(uint64(math.MaxUint64))
 		}
 		revision, err := c.bucket.Write(ctx, e, expected)
 		switch {
@@ -127,7 +107,9 @@ func (c *call) write(e *natskv.Entry) error {
 			writeJSON(c.w, http.StatusOK, keyRecord{c.key, revision})
 			return nil
 		case !natskv.Rejected(err):
-			return failf(http.StatusGatewayTimeout, "the outcome of the write is unknown: %v", err)
+			return unlessUnknown(err)
+		case unmet != nil && natskv.Conflict(err):
+			return unmet
 		case !natskv.Conflict(err) || final:
 			return c.bucket.ExplainUnanswered(ctx, err)
 		}
@@ -159,7 +141,7 @@ func (c *call) expectedRevision(ctx context.Context, p preconditions, first bool
 		return nil, false, err
 	}
 	if p.evaluate(current.Exists(), current.Revision) != 0 {
-		return nil, false, c.conflict(current)
+		return nil, false, conflict(current)
 	}
 	return &current.Revision, false, nil
 }
@@ -175,3 +157,6 @@ func (c *call) attempt(ctx context.Context, fn func(context.Context) error) erro
 	}
 	return err
 }
+
+// ignoreViolations keeps a permission violation from ending the request, for calls that recover from one.
+func (c *call) ignoreViolations() { c.deny.Store(new(context.CancelCauseFunc(func(error) {}))) }

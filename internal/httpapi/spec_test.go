@@ -51,9 +51,10 @@ func lookup(o object, path ...string) object {
 // conform checks a response's status, content type, ETag and body against the specification.
 func conform(t *testing.T, r *http.Response, body string) {
 	t.Helper()
-	path := "/v1/kv/{bucket}"
+	resource := strings.Split(r.Request.URL.Path, "/")[2]
+	path := "/v1/" + resource + "/{bucket}"
 	if strings.Count(r.Request.URL.Path, "/") > 3 {
-		path += "/{key}"
+		path += map[string]string{"kv": "/{key}", "leases": "/{id}"}[resource]
 	} else if r.Request.URL.Path == "/v1/kv/" {
 		path = "/v1/kv/"
 	}
