@@ -169,6 +169,7 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 		Cluster: cmp.Or(connect.Cluster, connect.Name, connect.ServerID, c.String()), Hub: connect.Hub, User: id.User,
 	}
 	c.headers = connect.Headers && !o.NoHeaders
+	c.reportsContent = c.headers && connect.Content
 	c.traces = c.headers && connect.Protocol >= tracingProtocol
 	c.isolated = connect.Isolate || o.Isolate
 	publish, subscribe := userFilters(id.Permissions)
@@ -201,7 +202,7 @@ func (c *conn) infoLine(i *wire.LeafInfoJSON) []byte {
 	i.Proto, i.Headers, i.AuthRequired, i.MaxPayload = tracingProtocol, !o.NoHeaders, true, int64(c.PayloadMax())
 	i.JetStream, i.Domain, i.APILevel, i.Cluster = o.JetStream, o.Domain, o.APILevel, o.Cluster
 	i.Host, i.Port = o.Listen.Host, port(c.svc.Addr())
-	i.ClientID, i.Nonce, i.ChecksKeys = c.id, c.nonce, true
+	i.ClientID, i.Nonce, i.ChecksKeys, i.Content = c.id, c.nonce, true, true
 	i.TLSRequired = o.Listen.TLS != nil
 	i.TLSVerify = i.TLSRequired && o.Listen.TLS.Config().ClientAuth == tls.RequireAndVerifyClientCert
 	i.LeafURLs = c.svc.clusterURLs()

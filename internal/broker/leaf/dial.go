@@ -35,6 +35,7 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	c.nonce = info.Nonce
 	c.remoteName, c.remoteDomain = cmp.Or(info.ServerName, info.ServerID), info.Domain
 	c.headers = info.Headers && !o.NoHeaders
+	c.reportsContent = c.headers && info.Content
 	c.traces = c.headers && info.Proto >= tracingProtocol
 	c.dialer.discover(info.LeafURLs)
 	line, err := c.connectLine(u)
@@ -122,7 +123,7 @@ func (c *conn) connectLine(u *url.URL) ([]byte, error) {
 	connect := wire.LeafConnectJSON{
 		Version: o.Version, ServerID: o.ServerID, Name: o.ServerName, Domain: o.Domain, Cluster: o.origin(), Hub: r.Hub,
 		Headers: c.headers, JetStream: o.JetStream, DenyPub: r.DenyImports, Isolate: r.AskIsolate,
-		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol, ChecksKeys: true,
+		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol, ChecksKeys: true, Content: true,
 	}
 	if u.User != nil {
 		connect.User = u.User.Username()
