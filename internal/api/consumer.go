@@ -1,6 +1,9 @@
 package api
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // ConsumerConfig is the configuration of a consumer. Members without omitempty are always
 // emitted.
@@ -50,6 +53,9 @@ type ConsumerConfig struct {
 // DeliverAddress is where the consumer delivers to, with who may get it, as the broker understands it.
 func (c *ConsumerConfig) DeliverAddress() string {
 	if reach := c.Metadata[MetadataReach]; reach != "" {
+		if c.Durable != "" && c.Metadata[MetadataOwner] != "" && strings.HasPrefix(reach, "user:") {
+			reach = "shared:" + reach // The owner's successor can bind to the consumer without updating it.
+		}
 		return c.DeliverSubject + " " + reach
 	}
 	return c.DeliverSubject
