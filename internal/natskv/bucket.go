@@ -122,11 +122,12 @@ func (b *Bucket) publish(ctx context.Context, m *nats.Msg) (uint64, error) {
 	var ack struct {
 		Error    *jetstream.APIError `json:"error"`
 		Revision uint64              `json:"seq"`
+		Batch    string              `json:"batch"`
 	}
 	switch err := json.Unmarshal(reply.Data, &ack); {
 	case err == nil && ack.Error != nil:
 		return 0, ack.Error
-	case err != nil || ack.Revision == 0:
+	case err != nil || ack.Revision == 0 && ack.Batch == "": // Checks can hold in an empty bucket.
 		return 0, fmt.Errorf("the reply to a write is not an acknowledgement: %.80q", reply.Data)
 	}
 	return ack.Revision, nil
