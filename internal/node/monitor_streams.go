@@ -1,11 +1,13 @@
 package node
 
 import (
+	"cmp"
 	"os"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
 	"github.com/cleatkv/cleat/internal/monitor"
@@ -59,7 +61,7 @@ func (f streamStats) physical(u *monitor.Usage) {
 	if room, ok := f.cluster.Room(); ok && u.MaxStorage < 0 {
 		u.MaxStorage = int64(u.Storage) + room
 	}
-	if all := memoryBytes(os.DirFS("/")); all > 0 && u.MaxMemory < 0 {
+	if all := cmp.Or(quota.ReadHeap().StreamBytesMax(), memoryBytes(os.DirFS("/"))); all > 0 && u.MaxMemory < 0 {
 		u.MaxMemory = all
 	}
 }
