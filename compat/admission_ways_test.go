@@ -125,7 +125,7 @@ var waysIn = []*wayIn{
 	},
 	{name: "leased key", send: sendLeased, exempt: ofBatches},
 	{name: "ephemeral key", send: sendPlain, metadata: map[string]string{api.MetadataEphemeral: ">", api.MetadataSessionTTL: "1h"}, exempt: ofBatches},
-	{name: "atomic batch", covers: []string{"KindBatch"}, send: sendAtomic, exempt: ofBatches},
+	{name: "atomic batch", covers: []string{"KindBatch", "KindTxn"}, send: sendAtomic, exempt: ofBatches},
 	{name: "atomic batch in parts", covers: []string{"KindBareBatch"}, send: sendInParts, exempt: ofBatches},
 	{name: "fast batch", covers: []string{"KindFast"}, send: sendFast, exempt: ofBatches},
 }

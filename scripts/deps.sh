@@ -35,6 +35,8 @@ debian() {
 for tool in curl openssl; do
   command -v "$tool" >/dev/null || debian "$tool" "the test of the guide will fail" "$tool"
 done
+command -v mkfs.btrfs >/dev/null || debian mkfs.btrfs "the chaos suite fullvolume will fail" btrfs-progs
+command -v mkfs.xfs >/dev/null || debian mkfs.xfs "the chaos suite fullvolume will fail" xfsprogs
 [ -e /usr/include/nats/nats.h ] || debian "the NATS library for C" "its tests will be skipped" libnats-dev gcc libc6-dev
 command -v haproxy >/dev/null || debian HAProxy "make chaos SUITE=failover will fail" haproxy
 # Only promtool is unpacked, because installing the package would start a Prometheus server.

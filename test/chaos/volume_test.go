@@ -32,6 +32,11 @@ const ext4Shutdown = 0x8004587d // _IOR('X', 125, __u32)
 func newVolume(t *testing.T, dir string) *volume { return newVolumeOf(t, dir, 2<<30) }
 
 func newVolumeOf(t *testing.T, dir string, bytes int64) *volume {
+	return newVolumeWith(t, "ext4", dir, bytes)
+}
+
+// newVolumeWith is newVolumeOf for any file system. Power cuts need ext4.
+func newVolumeWith(t *testing.T, fileSystem, dir string, bytes int64) *volume {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Fatal("cutting the power of a volume needs root, for mount and for the ioctl that shuts ext4 down")
@@ -48,7 +53,7 @@ func newVolumeOf(t *testing.T, dir string, bytes int64) *volume {
 		t.Fatal(err)
 	}
 	image.Close()
-	run(t, "mkfs.ext4", "-q", "-F", v.image)
+	run(t, "mkfs."+fileSystem, "-q", v.image)
 	v.mount(t)
 	t.Cleanup(func() { v.unmount(t) })
 	return v
@@ -56,7 +61,7 @@ func newVolumeOf(t *testing.T, dir string, bytes int64) *volume {
 
 func (v *volume) mount(t *testing.T) {
 	t.Helper()
-	if out, err := exec.Command("mount", "-t", "ext4", "-o", "loop", v.image, v.dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("mount", "-o", "loop", v.image, v.dir).CombinedOutput(); err != nil {
 		t.Fatalf("mount a loop device: %v: %s (this needs root and a free /dev/loop*)", err, out)
 	}
 }

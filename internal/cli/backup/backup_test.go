@@ -241,7 +241,7 @@ func TestRestoreToEveryMoment(t *testing.T) {
 	}
 }
 
-// The first rollback enables transactions. Such changes cost no full copy, and a restore has the settings of its time.
+// Older tools enable transactions for a rollback. That costs no full copy, and a restore has the settings of its time.
 func TestHarmlessEditsLeaveNoGap(t *testing.T) {
 	r := newRig(t)
 	b := must(r.js.CreateKeyValue(r.ctx, jetstream.KeyValueConfig{Bucket: "B", Metadata: map[string]string{"cleat.retain": "1h"}}))
@@ -251,6 +251,9 @@ func TestHarmlessEditsLeaveNoGap(t *testing.T) {
 	before := r.lastTime()
 	past := kvclient.Past{Client: kvclient.Client{Session: r.session}, Bucket: "B", At: new(kvclient.Moment)}
 	r.ok(past.At.Set("1"))
+	cfg := must(r.js.Stream(r.ctx, "KV_B")).CachedInfo().Config
+	cfg.AllowAtomicPublish = true
+	must(r.js.UpdateStream(r.ctx, cfg))
 	must(past.Roll(r.ctx, must(past.PlanRollback(r.ctx, ">"))))
 	step()
 	w.close()
