@@ -56,6 +56,9 @@ func (c keysCall) compactHere(m *stream.Stream, left api.RevisionRange) {
 // guardPurge returns the command to propose for the purge p, which command carries out; see stream.KindKeyPurge.
 func (c *call) guardPurge(cs *cluster.Stream, p *stream.Purge, command []byte) []byte {
 	if p.PurgesKey(cs.Name()) && c.svc.cluster.Understands(meta.FormatCompaction) {
+		if writer := c.svc.writerFor(cs, cs.Config(), c.by.Client); writer != "" && p.Keep == 0 {
+			command = stream.EncodeAuditedPurge(p, writer)
+		}
 		return stream.EncodeKeyPurge(p, command)
 	}
 	return command

@@ -234,6 +234,9 @@ const (
 // nothing was done, so nothing is said, unless the stream is gone with all that was left.
 func (c streamCall) purgeRest(cs *cluster.Stream, r *stream.Result, before uint64) {
 	purged := before + r.Purged
+	if r.Republish != nil {
+		c.svc.acks.Republish(c.account.broker, r.Republish)
+	}
 	if r.Rest == nil {
 		c.respond(&api.StreamPurgeResponse{Header: c.header(), Success: true, Purged: purged})
 		return

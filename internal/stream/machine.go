@@ -396,6 +396,8 @@ func (a *apply) execute(command []byte, r *Result) error {
 		}
 		p.Ahead = kind == KindPurgeAhead
 		return a.purge(p, r)
+	case KindAuditedPurge:
+		return a.applyAuditedPurge(body, r)
 	case KindKeyPurge:
 		return a.applyKeyPurge(body, r)
 	case KindCompact:

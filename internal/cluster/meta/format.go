@@ -73,7 +73,7 @@ const (
 
 	FormatHistories = 12 // a stream records where its history branched
 
-	FormatOrigins = 12 // messages between servers say whether they carry a bucket's data
+	FormatOrigins = 12 // the scope of a lease command can deny keys without regard to case
 
 	FormatConditions = 12 // buckets accept atomic batches, which can check keys without writing them
 )
@@ -104,6 +104,7 @@ var Protections = []Protection{
 	{FormatBareMembers, "rollback of values that are close to the size limit, which is refused until then"},
 	{FormatSettings, "bucket settings that a concurrent update cannot undo"},
 	{FormatRestore, "fencing tokens that keep increasing when a mirror is promoted"},
+	{FormatOrigins, "audit records for stream purges of a key, and denials in tags that ignore case for leases"},
 	{FormatConditions, "transactions without allow_atomic or check markers, and concurrent edits of a bucket that all take effect"},
 	{FormatSteps, "expiry and trimming in small steps, and strict resumes that are refused only for the watched keys"},
 	{FormatCompaction, "compaction of delete markers by the server, which buckets cannot enable yet"},
