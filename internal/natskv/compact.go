@@ -53,8 +53,10 @@ func (b *Bucket) purgeMarker(ctx context.Context, marker *Entry, now time.Time) 
 	below := marker.Revision
 	if !needed && now.Sub(marker.Created) >= api.CompactAge {
 		below++
-	} else if below == 1 || b.Info.Config.MaxMsgsPerSubject == 1 {
-		return nil // There is no history, and nats-server may take a bound of 1 for no bound.
+	} else if below == 1 || b.Retains() && b.Info.Config.MaxMsgsPerSubject == 1 {
+		// There is no history to remove, and a purge could do harm: nats-server may take a bound of 1 for no bound, and
+		// the key may be written just after the check below.
+		return nil
 	}
 	// Before 0.5, the purge of a key that is no longer deleted also erases its values in the retention window.
 	if last, err := b.Last(ctx, marker.Key); err != nil || last.Exists() || last.Revision != marker.Revision {

@@ -169,5 +169,10 @@ func (w *Writer) apply(ctx context.Context, change *Change) (uint64, error) {
 		_, err := w.send(ctx, natskv.Entry{Key: change.Key, Operation: kv.Delete}, &revision)
 		return mismatch(0, err)
 	}
-	return mismatch(w.send(ctx, natskv.Entry{Key: change.Key, Value: change.After}, &revision))
+	e := natskv.Entry{Key: change.Key, Value: change.After}
+	written, err := w.send(ctx, e, &revision)
+	if natskv.Conflict(err) && revision != 0 && !change.Exists() { // The marker may have been compacted.
+		written, err = w.send(ctx, e, new(uint64))
+	}
+	return mismatch(written, err)
 }

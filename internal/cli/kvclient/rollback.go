@@ -146,6 +146,9 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 			ops[i].Splittable = true
 		}
 		revision, err := b.Commit(ctx, ops)
+		if natskv.Conflict(err) && forgetCompacted(ctx, b, plan.Changes[len(results):][:len(batch)]) {
+			continue
+		}
 		if err != nil {
 			return results, c.explainRoll(err)
 		}
@@ -154,6 +157,23 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 		}
 	}
 	return results, nil
+}
+
+// forgetCompacted makes changes expect no entry where they expect a marker that has been compacted since the preview. It
+// reports whether there were any.
+func forgetCompacted(ctx context.Context, b *natskv.Bucket, changes []Change) (found bool) {
+	for i := range changes {
+		if c := &changes[i]; c.Before != nil && !c.Exists() {
+			last, err := b.Last(ctx, c.Key)
+			if err != nil || last.Exists() {
+				return false
+			}
+			if last.Revision == 0 {
+				c.Before, found = nil, true
+			}
+		}
+	}
+	return found
 }
 
 // explainRoll turns the error of a rollback transaction into advice for the user.

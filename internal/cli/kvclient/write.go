@@ -78,7 +78,9 @@ func (w *Writer) Create(ctx context.Context, key string, value []byte) (uint64, 
 	revision, err := w.write(ctx, e, new(uint64))
 	if natskv.Conflict(err) {
 		if last, failed := w.bucket.Last(ctx, key); failed == nil && !last.Exists() {
-			return w.write(ctx, e, &last.Revision)
+			if revision, err = w.write(ctx, e, &last.Revision); natskv.Conflict(err) { // The marker may have been compacted.
+				return w.write(ctx, e, new(uint64))
+			}
 		}
 	}
 	return revision, err
