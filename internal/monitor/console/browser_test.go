@@ -160,11 +160,11 @@ func makeMistakes(url string) error {
 
 // makeLeases creates a bucket with a session and with a leased lock that has a waiter.
 func makeLeases(url string) error {
-	nc, err := nats.Connect(url, nats.UserInfo("bob", "pw-bob"))
+	// The connection stays open as the session's owner. The server closes it when the console ends the session.
+	nc, err := nats.Connect(url, nats.UserInfo("bob", "pw-bob"), nats.NoReconnect())
 	if err != nil {
 		return err
 	}
-	defer nc.Close()
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
 	if err != nil {
 		return err

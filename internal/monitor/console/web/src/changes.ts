@@ -38,6 +38,10 @@ export async function make(b: Bucket, c: Change): Promise<void> {
     else await write(b, c.key, c.after, revision, c.ttl, c.lease ?? live(c.before)?.lease);
     c.done = "made";
   } catch (err) {
+    if (err instanceof Conflict && c.before && !live(c.before)) {
+      c.before = null; // The marker may have been compacted since the preview.
+      return make(b, c);
+    }
     c.done = "failed";
     c.problem = err instanceof Conflict ? "Skipped: the key changed after the preview." : message(err);
   }

@@ -59,6 +59,17 @@ export function span(nanos: number): string {
   return short.endsWith("d") ? plural(n, "day") : `${n} ${short.endsWith("m") ? "min" : short.slice(-1)}`;
 }
 
+/** roughSpan is span, rounded down to a whole unit. */
+export function roughSpan(nanos: number): string {
+  const unit = [86400e9, 3600e9, 60e9].find((u) => nanos >= 2 * u) ?? 1e9;
+  return span(Math.floor(nanos / unit) * unit);
+}
+
+/** serverName abbreviates a long name, such as the 56-character ID of a server that was given none. */
+export function serverName(name: string): string {
+  return name.length > 24 ? `${name.slice(0, 8)}…${name.slice(-4)}` : name;
+}
+
 /** parseDuration reads what duration writes, and sums like 1h30m. Empty is 0; what cannot be read is null. */
 export function parseDuration(text: string): number | null {
   const t = text.trim();

@@ -1,7 +1,7 @@
 // The leases, sessions and locks of a bucket. The server lists the first two; keys name them in their headers.
 import { signal } from "@preact/signals";
 import { mayPublish } from "./session";
-import { type Bucket, type Entry, get, now, Watch } from "./store";
+import { type Bucket, type Entry, get, now, Watch, type Writer } from "./store";
 import { decode } from "./text";
 
 export interface Lease {
@@ -10,6 +10,7 @@ export interface Lease {
   remaining: number;
   keys: number;
   session?: boolean;
+  owner?: Writer; // of a session whose client is connected
 }
 
 /** Lock is a key that is attached to a lease, which is all that a lock needs, or that cleat lock holds without one. */
@@ -29,10 +30,15 @@ async function request<T>(subject: string, body: object): Promise<T> {
   return reply;
 }
 
-export async function listLeases(b: Bucket): Promise<Lease[]> {
+/** listLeases omits the owners if the user may not see them, or if the bucket's server is too old to name them. */
+export function listLeases(b: Bucket): Promise<Lease[]> {
+  return listPages(b, { owners: true }).catch(() => listPages(b, {}));
+}
+
+async function listPages(b: Bucket, options: { owners?: true }): Promise<Lease[]> {
   const all: Lease[] = [];
   for (let more = true; more; ) {
-    const page = await request<{ leases: Lease[] | null; more?: boolean }>(subjectOf(b, "LIST"), { after: all.at(-1)?.id ?? "" });
+    const page = await request<{ leases: Lease[] | null; more?: boolean }>(subjectOf(b, "LIST"), { ...options, after: all.at(-1)?.id ?? "" });
     all.push(...(page.leases ?? []));
     more = !!page.more && !!page.leases?.length;
   }

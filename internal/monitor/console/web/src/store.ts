@@ -77,6 +77,20 @@ export function keyCount({ info: { state } }: Bucket): number | undefined {
   return state.num_subjects ?? (state.messages === 0 ? 0 : undefined);
 }
 
+/** RetentionWindow is the state of a bucket's retention window. Durations are in nanoseconds. */
+export interface RetentionWindow {
+  bytes: number;
+  max_bytes: number;
+  length: number;
+  reach: number;
+  shortened: boolean; // by max_bytes
+}
+
+/** retentionWindowOf is undefined if the bucket has no window, or if its server does not report it. */
+export function retentionWindowOf(b: Bucket): RetentionWindow | undefined {
+  return (b.info as { retention_window?: RetentionWindow }).retention_window;
+}
+
 export function compare(a: string, b: string): number {
   return a < b ? -1 : a > b ? 1 : 0;
 }
@@ -110,6 +124,7 @@ export interface Settings {
   maxBytes: number;
   maxValueSize: number;
   retain: string; // the length of the retention window, or ""
+  compactAfter: string; // the age at which delete markers are removed, or ""
   audit: boolean;
 }
 
@@ -126,6 +141,7 @@ export function settingsOf(b: Bucket): Settings {
     maxBytes: c.max_bytes,
     maxValueSize: c.max_msg_size ?? -1,
     retain: c.metadata?.["cleat.retain"] ?? "",
+    compactAfter: c.metadata?.["cleat.compact_after"] ?? "",
     audit: c.metadata?.["cleat.audit"] === "true",
   };
 }
@@ -142,12 +158,13 @@ function changeable(s: Settings) {
   };
 }
 
-/** metadataOf returns a bucket's metadata with the retention window and audit of the settings. */
+/** metadataOf returns a bucket's metadata with the retention window, compaction and audit of the settings. */
 function metadataOf(s: Settings, old: Record<string, string> = {}): Record<string, string> {
   const metadata = { ...old };
   if (s.storage === "rocksdb") metadata["cleat.storage"] = "rocksdb";
   // The server keeps a setting that an update omits, so one is turned off explicitly.
   if (s.retain || old["cleat.retain"]) metadata["cleat.retain"] = s.retain;
+  if (s.compactAfter || old["cleat.compact_after"]) metadata["cleat.compact_after"] = s.compactAfter;
   if (s.audit || old["cleat.audit"]) metadata["cleat.audit"] = String(s.audit);
   if (!s.retain) delete metadata["cleat.retain_bytes"];
   return metadata;
@@ -175,7 +192,7 @@ export async function editBucket(b: Bucket, s: Settings): Promise<void> {
   // The server refuses a duplicate window that is longer than the TTL.
   const duplicate_window = Math.min(b.info.config.duplicate_window, s.ttl || Infinity);
   const was = settingsOf(b);
-  const metadata = s.retain === was.retain && s.audit === was.audit ? {} : { metadata: metadataOf(s, (await openBucket(b.name)).info.config.metadata) };
+  const metadata = s.retain === was.retain && s.compactAfter === was.compactAfter && s.audit === was.audit ? {} : { metadata: metadataOf(s, (await openBucket(b.name)).info.config.metadata) };
   await now().jsm.streams.update(b.stream, { ...changeable(s), ...metadata, duplicate_window } as Partial<StreamUpdateConfig>);
 }
 

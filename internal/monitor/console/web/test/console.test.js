@@ -630,6 +630,7 @@ step("retention and audit are turned on in the settings, and the history then re
   await saveNew(page, "host", "good");
   await button(page, "Settings").click();
   await page.getByLabel("Retention window").fill("1h");
+  await page.getByLabel("Compact after").fill("2h");
   await page.getByLabel("Audit").check();
   await button(page, "Save").click();
   await page.getByRole("dialog").waitFor({ state: "detached" });
@@ -642,6 +643,9 @@ step("retention and audit are turned on in the settings, and the history then re
   await button(page, "Restore").click();
   await page.getByRole("dialog").getByRole("button", { name: "Restore" }).click();
   await row(page, "host").getByText("good").waitFor();
+  await see(page, /B retained, \d+ \w+ back/);
+  await button(page, "Settings").click();
+  assert.equal(await page.getByLabel("Compact after").inputValue(), "2h");
   await page.context().close();
 });
 
@@ -699,6 +703,7 @@ step("locks, leases and sessions are listed and can be ended, and an edit keeps 
   await button(page, "Release").click();
   await lock.waitFor({ state: "detached" });
   const session = page.getByRole("table", { name: "Leases and sessions" }).getByRole("row").filter({ hasText: "members.a" });
+  await session.getByText("bob@APP").waitFor();
   await button(session, "End…").click();
   await button(page, "End").click();
   await see(page, "1 key deleted");

@@ -1,6 +1,6 @@
 // A bucket: its keys as a list or a tree on one side, the one that is open on the other.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { count, plural, size } from "../format";
+import { count, plural, serverName, size } from "../format";
 import { KeyList } from "../keys";
 import { go, href, mayLeave } from "../route";
 import { Search } from "../search";
@@ -9,6 +9,7 @@ import { type Bucket, keyCount, mayWrite, openBucket } from "../store";
 import { glance } from "../text";
 import { Tree, type TreeRow } from "../tree";
 import { List } from "../parts/list";
+import { Retained } from "../parts/retained";
 import { Ago, Empty, Loading, Problem, useKeys, useLoad } from "../parts/ui";
 import { BucketForm, DeleteBucket, lateOf, leaderOf, useTick } from "./buckets";
 import { EntryPanel, NewEntry } from "./entry";
@@ -88,12 +89,13 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
         <p class="about">
           <span>{size(bucket.info.state.bytes)}</span>
           <span>history {c.max_msgs_per_subject}</span>
-          <span>{c.num_replicas > 1 ? `${c.num_replicas} replicas, leader ${leaderOf(bucket)}` : `on ${leaderOf(bucket)}`}</span>
+          <span title={leaderOf(bucket)}>{c.num_replicas > 1 ? `${c.num_replicas} replicas, leader` : "on"} {serverName(leaderOf(bucket))}</span>
           <button type="button" class="plain small" onClick={timeline}>Timeline</button>
           {!bucket.mirror && <button type="button" class="plain small" onClick={() => go({ view: "leases", bucket: bucket.name })}>Locks and leases</button>}
           {!writable && session.value?.user !== undefined && <span class="mark same">{bucket.mirror ? "read-only mirror" : "read-only"}</span>}
           {late && <span class="bad">{late}</span>}
         </p>
+        {c.metadata?.["cleat.retain"] && <p class="about"><Retained bucket={bucket} /></p>}
         <div class="tools">
           <input
             ref={field}

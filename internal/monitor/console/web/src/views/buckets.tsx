@@ -1,7 +1,8 @@
 // All buckets, and the form that makes or changes one.
 import { useEffect, useRef, useState } from "preact/hooks";
+import { Retained } from "../parts/retained";
 import { Ago, Dialog, Empty, Field, Problem, Submit, Unknown, useAction, useKeys, useLoad } from "../parts/ui";
-import { count, duration, parseDuration, size, span } from "../format";
+import { count, duration, parseDuration, serverName, size, span } from "../format";
 import { liveKeyCount } from "../keycount";
 import { go, href } from "../route";
 import { mayPublish, online, session, tell } from "../session";
@@ -25,7 +26,7 @@ export function leaderOf(b: Bucket): string {
 
 export function replicasOf(b: Bucket): string {
   const n = b.info.config.num_replicas;
-  return n > 1 ? `${n}, leader ${leaderOf(b)}` : `1, on ${leaderOf(b)}`;
+  return n > 1 ? `${n}, leader ${serverName(leaderOf(b))}` : `1, on ${serverName(leaderOf(b))}`;
 }
 
 /** lateOf names what is wrong with the replicas of a stream, in words; "" if nothing is. */
@@ -112,10 +113,10 @@ export function Buckets({ onShown }: { onShown: () => void }) {
                       {late && <small class="bad">{late}</small>}
                     </td>
                     <td class="number"><Keys bucket={b} /></td>
-                    <td class="number">{size(b.info.state.bytes)}</td>
+                    <td class="number">{size(b.info.state.bytes)}<small><Retained bucket={b} /></small></td>
                     <td class="number wide">{c.max_msgs_per_subject}</td>
                     <td class="wide">{c.max_age ? span(c.max_age) : "none"}</td>
-                    <td class="wide">{replicasOf(b)}</td>
+                    <td class="wide" title={leaderOf(b)}>{replicasOf(b)}</td>
                     <td><LastWrite info={b.info} /></td>
                   </tr>
                 );
@@ -140,7 +141,7 @@ function OpenByName() {
   );
 }
 
-const fresh: Settings = { name: "", description: "", history: 10, replicas: 1, storage: "file", ttl: 0, markerTTL: 0, maxBytes: -1, maxValueSize: -1, retain: "", audit: false };
+const fresh: Settings = { name: "", description: "", history: 10, replicas: 1, storage: "file", ttl: 0, markerTTL: 0, maxBytes: -1, maxValueSize: -1, retain: "", compactAfter: "", audit: false };
 
 const units: Record<string, number> = { "": 1, K: 1 << 10, M: 1 << 20, G: 2 ** 30, T: 2 ** 40 };
 
@@ -174,6 +175,7 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
     e.preventDefault();
     const d = new FormData(form.current!);
     const text = (name: string) => String(d.get(name) ?? "");
+    const age = (name: "retain" | "compactAfter") => (text(name) === s[name] ? s[name] : nanosOf(text(name)) ? duration(nanosOf(text(name))) : "");
     void action.run(async () => {
       const next: Settings = {
         name: bucket?.name ?? text("name").trim(),
@@ -185,7 +187,8 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
         markerTTL: nanosOf(text("markerTTL")),
         maxBytes: bytesOf(text("maxBytes")),
         maxValueSize: bytesOf(text("maxValueSize")),
-        retain: text("retain") === s.retain ? s.retain : nanosOf(text("retain")) ? duration(nanosOf(text("retain"))) : "",
+        retain: age("retain"),
+        compactAfter: age("compactAfter"),
         audit: d.has("audit"),
       };
       if (!validBucket.test(next.name)) throw new Error("A bucket name can contain only letters, digits, _ and -.");
@@ -219,9 +222,14 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
             <Field label="Max size" hint="Such as 500M or 10G. Empty: no limit"><input name="maxBytes" defaultValue={shownBytes(s.maxBytes)} /></Field>
             <Field label="Max value size" hint="Such as 64K or 1M. Empty: the server's limit"><input name="maxValueSize" defaultValue={shownBytes(s.maxValueSize)} /></Field>
           </div>
-          <Field label="Retention window" hint="Keeps overwritten and deleted values this long, such as 24h. Shortening or clearing it discards them">
-            <input name="retain" defaultValue={s.retain} />
-          </Field>
+          <div class="pair">
+            <Field label="Retention window" hint="Keeps overwritten and deleted values this long, such as 24h. Shortening or clearing it discards them">
+              <input name="retain" defaultValue={s.retain} />
+            </Field>
+            <Field label="Compact after" hint="Removes the markers and revisions of keys that were deleted this long ago, such as 24h. Empty: never">
+              <input name="compactAfter" defaultValue={s.compactAfter} />
+            </Field>
+          </div>
           <label class="check"><input type="checkbox" name="audit" defaultChecked={s.audit} />Audit: record who makes each change</label>
           {!bucket && (
             <Field label="Storage">

@@ -4,7 +4,7 @@ import { count, plural, span } from "../format";
 import { Attached, type Lease, listLeases, type Lock, mayRevoke, revoke } from "../leases";
 import { href } from "../route";
 import { tell } from "../session";
-import { type Bucket, mayWrite, openBucket, remove } from "../store";
+import { type Bucket, describeWriter, mayWrite, openBucket, remove } from "../store";
 import { glance } from "../text";
 import { Ago, Dialog, Empty, Loading, Problem, useAction, useLoad } from "../parts/ui";
 import { useTick } from "./buckets";
@@ -39,7 +39,9 @@ function Holders({ bucket }: { bucket: Bucket }) {
   const lockKeys = useMemo(() => attached.lockKeys().filter((key) => key.includes(filter)), [version, filter]);
   const locks = useLoad(() => attached.locks(lockKeys.slice(0, rowsMax)), [lockKeys]);
   const leases = useLoad(() => listLeases(bucket), [useTick(2_000), ending]);
-  const shown = leases.value?.filter((l) => l.id.includes(filter) || keysOf.get(l.id)?.some((key) => key.includes(filter)));
+  // In an audited bucket, a key names its writer even if that client is gone.
+  const ownerOf = (l: Lease) => (l.owner ? describeWriter(l.owner) : attached.entries.get(keysOf.get(l.id)?.[0] ?? "")?.writer ?? "");
+  const shown = leases.value?.filter((l) => l.id.includes(filter) || ownerOf(l).includes(filter) || keysOf.get(l.id)?.some((key) => key.includes(filter)));
   const link = (key: string) => <a class="key" href={href({ view: "bucket", bucket: bucket.name, key })}>{key}</a>;
 
   const release = ({ entry }: Lock) => setEnding({
@@ -60,7 +62,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
           <a href={href({ view: "buckets" })} aria-label="All buckets">Buckets</a> <span>/</span>{" "}
           <a href={href({ view: "bucket", bucket: bucket.name, key: null })}>{bucket.name}</a> <span>/</span> Locks and leases
         </h1>
-        <input type="search" spellcheck={false} aria-label="Filter" placeholder="Key or ID" onInput={(e) => setFilter(e.currentTarget.value.trim())} />
+        <input type="search" spellcheck={false} aria-label="Filter" placeholder="Key, ID or owner" onInput={(e) => setFilter(e.currentTarget.value.trim())} />
       </div>
       <div class="scroll">
         <h3>Locks and leased keys</h3>
@@ -88,13 +90,14 @@ function Holders({ bucket }: { bucket: Bucket }) {
         {shown?.length === 0 && <p class="quiet">None.</p>}
         {!!shown?.length && (
           <table aria-label="Leases and sessions">
-            <thead><tr><th>ID</th><th class="wide">TTL</th><th>Remaining</th><th>Keys</th><th /></tr></thead>
+            <thead><tr><th>ID</th><th>Owner</th><th class="wide">TTL</th><th>Remaining</th><th>Keys</th><th /></tr></thead>
             <tbody>
               {shown.slice(0, rowsMax).map((l) => {
                 const keys = keysOf.get(l.id)?.slice(0, keysMax) ?? [];
                 return (
                   <tr key={l.id}>
                     <td class="key">{l.id}</td>
+                    <td>{ownerOf(l) || <span class="quiet">unknown</span>}</td>
                     <td class="wide">{span(l.ttl)}</td>
                     <td>{count(Math.ceil(l.remaining / 1e9))} s</td>
                     <td>

@@ -1,6 +1,7 @@
 // The frame around all views: where to go, who is signed in, whether the server answers.
 import { signal } from "@preact/signals";
 import { useState } from "preact/hooks";
+import { serverName } from "../format";
 import { entrance, notice, online, session, signIn, signOut } from "../session";
 import { href, route, type Route } from "../route";
 import { Dialog, Problem, useArrows, useKeys } from "../parts/ui";
@@ -44,7 +45,7 @@ export function Shell() {
             <a key={t.title} href={href(t.to)} aria-current={t.views.includes(view) ? "page" : undefined}>{t.title}</a>
           ))}
         </nav>
-        <span class={online.value ? "state good" : "state bad"} role="status">{online.value ? s.nc.info?.server_name : "Reconnecting…"}</span>
+        <span class={online.value ? "state good" : "state bad"} role="status" title={s.nc.info?.server_name}>{online.value ? serverName(s.nc.info?.server_name ?? "") : "Reconnecting…"}</span>
         {s.user !== undefined && s.name && <span class="who" title={s.user ? `Account ${s.user.account_name ?? s.user.account}` : undefined}>{s.name}</span>}
         <button type="button" class="plain" title="Keyboard shortcuts (?)" aria-label="Keyboard shortcuts" onClick={() => setHelp(true)}>?</button>
         <button type="button" class="plain" onClick={() => void signOut()}>{s.name ? "Sign out" : "Sign in"}</button>

@@ -7,6 +7,7 @@ import { type Bucket, type Entry, mayWrite, openBucket } from "../store";
 import { Feed } from "../timeline";
 import { glance } from "../text";
 import { List } from "../parts/list";
+import { Retained } from "../parts/retained";
 import { Difference, Value } from "../parts/text";
 import { Empty, Loading, Problem, Since, Submit, useKeys, useLoad } from "../parts/ui";
 import { RollbackDialog } from "./rollback";
@@ -74,6 +75,7 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
             <span title={`Enable it in the bucket's settings, or with: cleat kv edit ${bucket.name} --audit`}>audit is off, so writers are not recorded</span>
           )}
         </p>
+        <p class="about"><Retained bucket={bucket} /></p>
         <form class="tools" onSubmit={submit}>
           <input type="search" name="filter" spellcheck={false} aria-label="Key filter" placeholder="All keys, or users.>" />
           <input key={at} type="search" name="moment" spellcheck={false} aria-label="Moment" placeholder="Revision, time or 10m ago" defaultValue={at ?? ""} />
