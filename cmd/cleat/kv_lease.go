@@ -15,16 +15,17 @@ import (
 
 // leaseRecord is a lease in the structured formats.
 type leaseRecord struct {
-	Bucket    string  `json:"bucket"`
-	ID        string  `json:"id"`
-	TTL       float64 `json:"ttl_seconds"`
-	Remaining float64 `json:"remaining_seconds"`
-	Keys      int     `json:"keys"`
-	Session   bool    `json:"session"`
+	Bucket    string      `json:"bucket"`
+	ID        string      `json:"id"`
+	TTL       float64     `json:"ttl_seconds"`
+	Remaining float64     `json:"remaining_seconds"`
+	Keys      int         `json:"keys"`
+	Session   bool        `json:"session"`
+	Owner     *api.Writer `json:"owner,omitempty"` // of a session, if it is known
 }
 
 func newLeaseRecord(bucket string, l api.LeaseInfo) leaseRecord {
-	return leaseRecord{bucket, l.ID, l.TTL.Seconds(), l.Remaining.Round(time.Millisecond).Seconds(), l.Keys, l.Session}
+	return leaseRecord{bucket, l.ID, l.TTL.Seconds(), l.Remaining.Round(time.Millisecond).Seconds(), l.Keys, l.Session, l.Owner}
 }
 
 // revokeRecord is the result of a revocation.
@@ -189,9 +190,13 @@ func leaseListCommand(k *kvCommand) *cobra.Command {
 				r.out.Printf("No leases found in bucket %s\n", args[0])
 				return nil
 			}
-			t := r.style.NewTable("Leases in "+args[0], "ID", "TTL", "Remaining", "Keys")
+			t := r.style.NewTable("Leases in "+args[0], "ID", "TTL", "Remaining", "Keys", "Owner")
 			for _, l := range all {
-				t.AppendRow([]any{l.ID, l.TTL.String(), l.Remaining.Round(100 * time.Millisecond).String(), cli.Comma(l.Keys)})
+				owner := ""
+				if l.Session {
+					owner = writerText(l.Owner)
+				}
+				t.AppendRow([]any{l.ID, l.TTL.String(), l.Remaining.Round(100 * time.Millisecond).String(), cli.Comma(l.Keys), owner})
 			}
 			cli.Render(r.out, t)
 			return nil

@@ -51,7 +51,8 @@ type LeaseRevokeRequest struct {
 
 // LeaseListRequest is the optional body of CLEAT.LEASE.LIST.
 type LeaseListRequest struct {
-	After string `json:"after,omitempty"` // the last id of the previous page
+	After  string `json:"after,omitempty"`  // the last id of the previous page
+	Owners bool   `json:"owners,omitempty"` // asks for LeaseInfo.Owner; needs permission to read all keys
 }
 
 // LeaseInfo describes a lease or a session.
@@ -61,6 +62,7 @@ type LeaseInfo struct {
 	Remaining time.Duration `json:"remaining"`
 	Keys      int           `json:"keys"`
 	Session   bool          `json:"session,omitempty"`
+	Owner     *Writer       `json:"owner,omitempty"` // of a session, while its client is connected
 }
 
 // LeaseResponse answers a grant and a renewal.

@@ -83,9 +83,14 @@ func LeaseEnded(err error) bool {
 
 // Leases lists the leases and sessions of a bucket, in the order of their ids.
 func (a API) Leases(ctx context.Context, bucket string) (all []api.LeaseInfo, err error) {
-	for after := ""; ; after = all[len(all)-1].ID {
+	for req := (api.LeaseListRequest{Owners: true}); ; req.After = all[len(all)-1].ID {
 		var page api.LeaseListResponse
-		if err := a.leaseRequest(ctx, "LIST", bucket, "", api.LeaseListRequest{After: after}, &page); err != nil {
+		err := a.leaseRequest(ctx, "LIST", bucket, "", req, &page)
+		if HasCode(err, api.ErrInvalidJSON.ErrCode, api.ErrKeysDenied.ErrCode) { // The server is older, or the user may not see owners.
+			req.Owners = false
+			err = a.leaseRequest(ctx, "LIST", bucket, "", req, &page)
+		}
+		if err != nil {
 			return nil, err
 		}
 		if all = append(all, page.Leases...); !page.More || len(page.Leases) == 0 {

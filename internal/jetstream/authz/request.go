@@ -81,7 +81,7 @@ var kinds = []kind{
 	{subject: "STREAM.PURGE.*", action: grant.Admin, keys: purgeKeys},
 	{subject: leaseGrant, byBucket: true, action: grant.Write, extent: some},
 	{subject: leaseRevoke, byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseRevokeDenied},
-	{subject: "CLEAT.LEASE.LIST.*", byBucket: true, extent: open},
+	{subject: "CLEAT.LEASE.LIST.*", byBucket: true, extent: open, keys: leaseListKeys},
 
 	{subject: "STREAM.CREATE.*", action: grant.Admin, keys: configKeys, declares: true},
 	{subject: "STREAM.UPDATE.*", action: grant.Admin, keys: configKeys, declares: true},
@@ -286,6 +286,15 @@ func purgeKeys(r *Request) {
 	r.setFilters(q.Filter)
 	if r.erases = true; subject.ValidLiteral(q.Filter) {
 		r.action |= grant.Write
+	}
+}
+
+// leaseListKeys shows who holds a bucket's sessions only to a user who may read all of its keys.
+func leaseListKeys(r *Request) {
+	var q api.LeaseListRequest
+	if r.decode(&q); q.Owners {
+		r.action, r.extent = grant.Read, whole
+		r.setFilters(kv.Subject(r.bucket, ">"))
 	}
 }
 

@@ -55,10 +55,13 @@ func AnswerPresence(b *broker.Broker, request []byte) (reply []byte, ok bool) {
 // is started, and the caller must close the result.
 func ServePresence(b *broker.Broker, serve func(forward.Handler) *forward.Requests) (r *forward.Requests) {
 	r = serve(func(by forward.Origin, _, subject string, body []byte) bool {
-		if subject != api.Prefix+PresenceRoute {
+		answer := AnswerPresence
+		if subject == api.Prefix+OwnersRoute {
+			answer = AnswerOwners
+		} else if subject != api.Prefix+PresenceRoute {
 			return false
 		}
-		reply, ok := AnswerPresence(b, body)
+		reply, ok := answer(b, body)
 		r.Answer(by, !ok, reply)
 		return true
 	})
