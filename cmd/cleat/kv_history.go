@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
@@ -50,7 +51,12 @@ The table includes the revisions in the bucket's retention window. The formats o
 // history returns the revisions of a key, oldest first. It fails if there are none.
 func (r *clientRun) history(ctx context.Context, b *natskv.Bucket, key string, retained bool) ([]jetstream.KeyValueEntry, error) {
 	var all []jetstream.KeyValueEntry
-	err := r.Changes(ctx, b, key, kvclient.ChangeOptions{Retained: retained}, func(e *kvclient.Entry) error {
+	o := kvclient.ChangeOptions{Retained: retained, OnCutoff: func(start time.Time) {
+		if b.Info.TimeStamp.Sub(start) < b.Retention() { // The window is shorter than the user expects.
+			noteWindowStart(start)
+		}
+	}}
+	err := r.Changes(ctx, b, key, o, func(e *kvclient.Entry) error {
 		if !e.Erased {
 			all = append(all, e)
 		}

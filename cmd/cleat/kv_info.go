@@ -15,6 +15,8 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 func (k *kvCommand) infoCommand() *cobra.Command {
@@ -92,9 +94,28 @@ func afterChange(err error, bucket, change string) error {
 	return err
 }
 
+// bucketInfo is a stream's info with the fields that only cleat reports. They are nil if the server omits them.
+type bucketInfo struct {
+	jetstream.StreamInfo
+	Window    *api.WindowInfo `json:"retention_window"`
+	KeyCounts *api.KeyCounts  `json:"key_counts"`
+}
+
+func (r *clientRun) bucketInfo(ctx context.Context, bucket string) (*bucketInfo, error) {
+	info, subject := new(bucketInfo), "STREAM.INFO."+kv.StreamName(bucket)
+	err := r.Request(ctx, subject, api.StreamInfoRequest{KeyCounts: true}, info)
+	if natskv.HasCode(err, api.ErrInvalidJSON.ErrCode) { // The server is nats-server, or cleat before 0.5.
+		err = r.Request(ctx, subject, api.StreamInfoRequest{}, info)
+		if info.Config.Metadata[api.MetadataCompactAfter] != "" {
+			note("warning: the server ignores " + api.MetadataCompactAfter + ", which needs version 0.5 of cleat")
+		}
+	}
+	return info, kvclient.Explain(err, bucket, "")
+}
+
 // showStatus shows a bucket's configuration and state.
 func (r *clientRun) showStatus(ctx context.Context, kv jetstream.KeyValue) error {
-	info, err := streamInfo(ctx, kv)
+	info, err := r.bucketInfo(ctx, kv.Bucket())
 	if err != nil {
 		return err
 	}
@@ -104,7 +125,8 @@ func (r *clientRun) showStatus(ctx context.Context, kv jetstream.KeyValue) error
 	s := cli.NewSections(fmt.Sprintf("Information for Key-Value Store Bucket %s created %s",
 		kv.Bucket(), cli.Time(info.Created)))
 	addConfiguration(s, kv.Bucket(), info)
-	addOrigins(s, info)
+	addWindow(s, info)
+	addOrigins(s, &info.StreamInfo)
 	if meta := userMetadata(info.Config.Metadata); len(meta) > 0 {
 		s.Title("Metadata")
 		for _, key := range slices.Sorted(maps.Keys(meta)) {
@@ -116,12 +138,16 @@ func (r *clientRun) showStatus(ctx context.Context, kv jetstream.KeyValue) error
 	return nil
 }
 
-func addConfiguration(s *cli.Sections, bucket string, info *jetstream.StreamInfo) {
+func addConfiguration(s *cli.Sections, bucket string, info *bucketInfo) {
 	c := &info.Config
 	s.Title("Configuration")
 	s.Add("Bucket Name", bucket)
 	s.Add("History Kept", cli.Comma(c.MaxMsgsPerSubject))
 	s.Add("Values Stored", cli.Comma(info.State.Msgs))
+	if n := info.KeyCounts; n != nil {
+		s.Add("Live Keys", cli.Comma(n.Live))
+		s.Add("Delete Markers", cli.Comma(n.Markers))
+	}
 	s.Add("Compressed", c.Compression != jetstream.NoCompression)
 	s.Add("Per-Key TTL Supported", c.SubjectDeleteMarkerTTL > 0)
 	if c.SubjectDeleteMarkerTTL > 0 {

@@ -86,7 +86,7 @@ Cluster Information:
 }
 
 func TestInfoRecord(t *testing.T) {
-	data, err := json.Marshal(newInfoRecord("B", farInfo()))
+	data, err := json.Marshal(newInfoRecord("B", &bucketInfo{StreamInfo: *farInfo()}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -55,36 +55,76 @@ func (r *clientRun) log(ctx context.Context, bucket, filter string, o kvclient.C
 	if err != nil {
 		return err
 	}
-	var records []logRecord
-	err = r.Changes(ctx, b, filter, o, func(e *kvclient.Entry) error {
-		records = append(records, logRecord{bucket, e.Key(), e.Revision(), operation(e), e.Created().UTC(), e.Writer, e.Message, e.Erased})
-		if limit > 0 && len(records) > limit {
-			records = records[1:]
-		}
-		return nil
-	})
-	if err != nil {
-		return err
+	var cutoff time.Time
+	o.OnCutoff = func(start time.Time) { cutoff = start }
+	out := logOutput{r: r, bucket: bucket, list: cli.NewListWriter[logRecord](r.out)}
+	if limit > 0 {
+		err = r.LastChanges(ctx, b, filter, o, limit, out.add)
+	} else {
+		err = r.Changes(ctx, b, filter, o, out.add)
 	}
-	if !b.Retains() {
+	if err == nil {
+		err = out.close()
+	}
+	switch promised := b.Info.TimeStamp.Add(-b.Retention()); {
+	case err != nil:
+	case !b.Retains():
 		note("only the history of each key is listed; to keep every change from now on: " + r.Target.Command("cleat", "kv", "edit", bucket, "--retain", "24h"))
-	} else if start := b.Info.TimeStamp.Add(-b.Retention()); len(records) > 0 && records[0].Created.Before(start) {
-		note("the retention window starts at " + cli.Time(start) + "; earlier changes that were overwritten or deleted are missing")
+	case !cutoff.IsZero():
+		noteWindowStart(cutoff)
+	case !out.first.IsZero() && out.first.Before(promised):
+		noteWindowStart(promised)
 	}
-	if r.out.Structured() {
-		return r.out.List(records)
+	return err
+}
+
+// logPartMax is how many changes are held before they are written. A longer log becomes several tables.
+const logPartMax = 2000
+
+// logOutput writes changes as they arrive.
+type logOutput struct {
+	r      *clientRun
+	bucket string
+	list   *cli.ListWriter[logRecord]
+	part   []logRecord
+	first  time.Time // of the first change
+}
+
+func (o *logOutput) add(e *kvclient.Entry) error {
+	if o.first.IsZero() {
+		o.first = e.Created()
 	}
-	if len(records) == 0 {
-		r.out.Printf("No changes found\n")
+	o.part = append(o.part, logRecord{o.bucket, e.Key(), e.Revision(), operation(e), e.Created().UTC(), e.Writer, e.Message, e.Erased})
+	if len(o.part) < logPartMax {
 		return nil
 	}
-	t := r.style.NewTable("Changes to "+bucket, "Revision", "Time", "Op", "Key", "Writer", "Message")
-	for _, c := range records {
+	return o.flush()
+}
+
+func (o *logOutput) flush() error {
+	part := o.part
+	if o.part = part[:0]; len(part) == 0 || o.r.out.Structured() {
+		return o.list.Write(part)
+	}
+	t := o.r.style.NewTable("Changes to "+o.bucket, "Revision", "Time", "Op", "Key", "Writer", "Message")
+	for _, c := range part {
 		if c.Erased {
 			c.Operation += " (erased)"
 		}
 		t.AppendRow([]any{c.Revision, cli.Time(c.Created), c.Operation, c.Key, writerText(c.Writer), c.Message})
 	}
-	cli.Render(r.out, t)
-	return nil
+	cli.Render(o.r.out, t)
+	return o.r.out.Flush()
+}
+
+func (o *logOutput) close() error {
+	switch err := o.flush(); {
+	case err != nil:
+		return err
+	case o.r.out.Structured():
+		return o.list.Close()
+	case o.first.IsZero():
+		o.r.out.Printf("No changes found\n")
+	}
+	return o.r.out.Flush()
 }

@@ -191,6 +191,7 @@ type lsFlags struct {
 	revision                     uint64 // as of which; 0: now
 	at                           kvclient.Moment
 	page                         pageFlags
+	key                          string // the filter, if it has no wildcard
 }
 
 func (k *kvCommand) lsCommand() *cobra.Command {
@@ -209,6 +210,9 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 			filter := ">"
 			if len(args) > 1 && args[1] != "" {
 				filter = args[1]
+			}
+			if !strings.ContainsAny(filter, "*>") {
+				f.key = filter
 			}
 			if f.at.Given() {
 				return listAt(ctx, r, args[0], filter, f)
@@ -269,6 +273,8 @@ func (r *clientRun) showList(bucket string, found []keyRecord, f lsFlags) error 
 	switch {
 	case r.out.Structured():
 		return r.keyRecords(found, f)
+	case len(found) == 0 && !f.names && f.key != "":
+		r.out.Printf("No keys found with the name %s. To list the keys below it: %s\n", f.key, r.Target.Command("cleat", "kv", "ls", bucket, f.key+".>"))
 	case len(found) == 0 && !f.names:
 		if f.verbose {
 			r.showKeys(bucket, found, f)
@@ -316,7 +322,7 @@ func (r *clientRun) showKeys(bucket string, found []keyRecord, f lsFlags) {
 // listBuckets lists the buckets, the smallest first, or sorted by name.
 func (r *clientRun) listBuckets(ctx context.Context, f lsFlags) error {
 	var found []bucketRecord
-	streams, unavailable, err := kvclient.ListStreams[*jetstream.StreamInfo](ctx, r.Client)
+	streams, unavailable, err := kvclient.ListStreams[*bucketInfo](ctx, r.Client)
 	if errors.Is(err, nats.ErrNoResponders) {
 		err = jetstream.ErrJetStreamNotEnabled
 	}
@@ -357,7 +363,11 @@ func (r *clientRun) listBuckets(ctx context.Context, f lsFlags) error {
 }
 
 func (r *clientRun) showBuckets(found []bucketRecord) {
-	t := r.style.NewTable("Key-Value Buckets", "Bucket", "Description", "Created", "Size", "Values", "Last Update")
+	headers := []any{"Bucket", "Description", "Created", "Size", "Values", "Last Update"}
+	if slices.ContainsFunc(found, func(b bucketRecord) bool { return b.windowCell != "" }) {
+		headers = append(headers, "Retained")
+	}
+	t := r.style.NewTable("Key-Value Buckets", headers...)
 	for _, b := range found {
 		created, size, values, age := "unknown", "unknown", "unknown", strings.ToUpper(b.State)
 		if b.Created != nil {
@@ -369,7 +379,7 @@ func (r *clientRun) showBuckets(found []bucketRecord) {
 		if b.LastUpdate != nil {
 			age = cli.Age(time.Since(*b.LastUpdate))
 		}
-		t.AppendRow([]any{b.Bucket, b.Description, created, size, values, age})
+		t.AppendRow([]any{b.Bucket, b.Description, created, size, values, age, b.windowCell}[:len(headers)])
 	}
 	cli.Render(r.out, t)
 	if slices.ContainsFunc(found, func(b bucketRecord) bool { return b.State != "" }) {

@@ -103,11 +103,17 @@ type bucketRecord struct {
 	LastUpdate  *time.Time `json:"last_update"` // null if unknown, or while nothing was written
 
 	State string `json:"state,omitempty"` // why the size is unknown: "unavailable" or "lost"
+
+	Window     *windowRecord `json:"retention_window,omitempty"` // absent if there is none, or if it is unknown
+	windowCell string
 }
 
 func (b bucketRecord) size() uint64 {
 	if b.Bytes == nil {
 		return 0
+	}
+	if b.Window != nil {
+		return *b.Bytes + b.Window.Bytes
 	}
 	return *b.Bytes
 }
@@ -127,9 +133,9 @@ type bucketNameRecord struct {
 	Bucket string `json:"bucket"`
 }
 
-func newBucketRecord(name string, info *jetstream.StreamInfo) bucketRecord {
+func newBucketRecord(name string, info *bucketInfo) bucketRecord {
 	b := bucketRecord{Bucket: name, Description: info.Config.Description, Created: new(info.Created.UTC()),
-		Bytes: new(info.State.Bytes), Values: new(info.State.Msgs)}
+		Bytes: new(info.State.Bytes), Values: new(info.State.Msgs), Window: newWindowRecord(info.Window), windowCell: windowCell(info)}
 	if !info.State.LastTime.IsZero() {
 		last := info.State.LastTime.UTC()
 		b.LastUpdate = &last
@@ -174,6 +180,9 @@ type infoRecord struct {
 	Mirror                *originRecord     `json:"mirror"`
 	Sources               []originRecord    `json:"sources"`
 	Cluster               *clusterRecord    `json:"cluster"`
+	LiveKeys              *uint64           `json:"live_keys"` // null if unknown, as is Markers
+	Markers               *uint64           `json:"markers"`
+	Window                *windowRecord     `json:"retention_window"`
 }
 
 type placementRecord struct {
@@ -209,7 +218,7 @@ type replicaRecord struct {
 	ActiveSeconds *float64 `json:"active_seconds"`
 }
 
-func newInfoRecord(bucket string, info *jetstream.StreamInfo) infoRecord {
+func newInfoRecord(bucket string, info *bucketInfo) infoRecord {
 	c := &info.Config
 	r := infoRecord{
 		Bucket: bucket, Description: c.Description, Created: info.Created.UTC(),
@@ -218,7 +227,10 @@ func newInfoRecord(bucket string, info *jetstream.StreamInfo) infoRecord {
 		MaxBytes: c.MaxBytes, MaxValueSize: c.MaxMsgSize,
 		TTLSeconds: c.MaxAge.Seconds(), LimitMarkerTTLSeconds: c.SubjectDeleteMarkerTTL.Seconds(),
 		Compressed: c.Compression != jetstream.NoCompression, Stream: c.Name, Storage: engine(c),
-		Replicas: c.Replicas, Metadata: userMetadata(c.Metadata), Sources: []originRecord{},
+		Replicas: c.Replicas, Metadata: userMetadata(c.Metadata), Sources: []originRecord{}, Window: newWindowRecord(info.Window),
+	}
+	if n := info.KeyCounts; n != nil {
+		r.LiveKeys, r.Markers = &n.Live, &n.Markers
 	}
 	if p := c.Placement; p != nil {
 		r.Placement = &placementRecord{p.Cluster, append([]string{}, p.Tags...)}
