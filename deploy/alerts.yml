@@ -113,6 +113,13 @@ groups:
         annotations:
           summary: "The TLS certificate {{ $labels.file }} of {{ $labels.instance }} expires within 14 days, or has expired"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatcertificateexpiring
+      - alert: CleatRetentionShortened
+        expr: max without (instance, server_id) (kv_bucket_retention_shortened) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The size bound shortens the retention window of bucket {{ $labels.bucket }} in account {{ $labels.account }}"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatretentionshortened
       - alert: CleatBackupStale
         expr: min by (target) (cleat_backup_age_seconds) > 300 or max(up{job="cleat-backup"}) == 0
         for: 5m

@@ -182,3 +182,15 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="CleatCertificateExpiring",file="soon"}', value: 1 }
+  - name: the size bound shortens a retention window
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'kv_bucket_retention_shortened{bucket="busy",server_id="a"}', values: '1x40' }
+      - { series: 'kv_bucket_retention_shortened{bucket="busy",server_id="b"}', values: '1x40' }
+      - { series: 'kv_bucket_retention_shortened{bucket="quiet",server_id="a"}', values: '0x40' }
+    promql_expr_test:
+      - expr: count by (alertname, bucket) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatRetentionShortened",bucket="busy"}', value: 1 }

@@ -33,6 +33,7 @@ cluster-rebirth   | -run TestChaosRebirth -kills $cycles                        
 cluster-replace   | -run TestChaosRollingReplacement -replacements $cycles -buckets 200     | servers are replaced in turn, with empty disks and new addresses, gated on /healthz
 cluster-workers   | -run TestChaosWorkers -kills $cycles                                    | faults while workers share a durable consumer
 backup            | -tags backup -run TestBackup                                            | followers, servers and S3 fail, then all data is destroyed and restored; needs SeaweedFS
+markers           | -tags markers -run TestMarkersStayLevel                                 | keys are created and deleted for 20 minutes; memory, disk and listings must stay level
 locks             | -tags leases -run TestLocks                                             | eight cleat lock contenders for five minutes; holders are killed and paused, leaders are killed
 locks-mixed       | -tags leases -run TestLocks -released $PWD/bin/cleat-released           | the same with kills only, and half of the contenders from the release that make upgrade built
 cut-off           | -tags leases -run TestCutOff                                            | Go and JavaScript watchers and members on a server that is isolated; then all servers stop

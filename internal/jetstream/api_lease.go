@@ -141,7 +141,12 @@ func (c leaseCall) list() {
 				c.refuse(api.ErrUnavailable)
 				return
 			}
-			c.respond(&api.LeaseListResponse{Header: c.header(), Leases: page, More: len(leases) > leasePage})
+			resp := &api.LeaseListResponse{Header: c.header(), Leases: page, More: len(leases) > leasePage}
+			if !req.Owners {
+				c.respond(resp)
+				return
+			}
+			k.NameOwners(leases[:min(len(leases), leasePage)], page, func() { c.later(func() { c.respond(resp) }) })
 		})
 	})
 }
