@@ -49,7 +49,7 @@ func TestTitlesAndFirstCellsStayOnOneLine(t *testing.T) {
 
 func TestTraceKeepsAReplyOnOneLine(t *testing.T) {
 	var b strings.Builder
-	js, err := newJetStream(new(nats.Conn), Settings{}, &Options{Trace: true, Timeout: time.Second}, &b)
+	js, err := newJetStream(&Conn{Conn: new(nats.Conn)}, Settings{}, &Options{Trace: true, Timeout: time.Second}, &b)
 	if err != nil {
 		t.Fatal(err)
 	}

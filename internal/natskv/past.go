@@ -15,20 +15,29 @@ import (
 // They are sorted by key. ReadAt stores the exact revision and time in req, so that another read with req sees the same
 // state.
 func (b *Bucket) ReadAt(ctx context.Context, filter string, req *api.ReadAtRequest) (entries []api.PastEntry, err error) {
-	if !kv.ValidPattern(filter) {
-		return nil, jetstream.ErrInvalidKey
-	}
 	for req.After = ""; ; {
-		var page api.ReadAtResponse
-		if err := b.request(ctx, api.ReadAtSubject, filter, req, &page); err != nil {
+		page, err := b.PageAt(ctx, filter, req)
+		if err != nil {
 			return nil, err
 		}
-		entries = append(entries, page.Entries...)
-		req.Revision, req.Time, req.Ago, req.After = &page.Revision, page.Time, 0, page.Next
-		if page.Next == "" {
+		if entries = append(entries, page...); req.After == "" {
 			return entries, nil
 		}
 	}
+}
+
+// PageAt returns one page of ReadAt. It advances req to the next page of the same state; req.After is empty after the
+// last one.
+func (b *Bucket) PageAt(ctx context.Context, filter string, req *api.ReadAtRequest) ([]api.PastEntry, error) {
+	if !kv.ValidPattern(filter) {
+		return nil, jetstream.ErrInvalidKey
+	}
+	var page api.ReadAtResponse
+	if err := b.request(ctx, api.ReadAtSubject, filter, req, &page); err != nil {
+		return nil, err
+	}
+	req.Revision, req.Time, req.Ago, req.After = &page.Revision, page.Time, 0, page.Next
+	return page.Entries, nil
 }
 
 // ErrNoChanges means that the server cannot list the changes in a retention window.
@@ -48,9 +57,6 @@ func (b *Bucket) Retention() time.Duration {
 // If the list reaches back beyond the window, so that changes may be missing, Changes returns the start of the window.
 // Otherwise it returns the zero time.
 func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtRequest, fn func(*api.PastEntry) error) (cutoff time.Time, err error) {
-	if !kv.ValidPattern(filter) {
-		return cutoff, jetstream.ErrInvalidKey
-	}
 	var since time.Time
 	if req.Time != nil {
 		since = *req.Time
@@ -58,11 +64,8 @@ func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtReque
 		since = b.Info.TimeStamp.Add(-req.Ago)
 	}
 	for from := max(req.Changes.From, 1); ; {
-		var page api.ReadAtResponse
-		err := b.request(ctx, api.ReadAtSubject, filter, req, &page)
-		if Unsupported(err) && !Denied(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) || err == nil && page.Remaining == nil {
-			return cutoff, ErrNoChanges
-		} else if err != nil {
+		page, err := b.ChangesPage(ctx, filter, req)
+		if err != nil {
 			return cutoff, err
 		}
 		for i := range page.Entries {
@@ -87,4 +90,17 @@ func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtReque
 			from = page.Remaining.From
 		}
 	}
+}
+
+// ChangesPage returns one page of Changes. Its Remaining is not nil.
+func (b *Bucket) ChangesPage(ctx context.Context, filter string, req api.ReadAtRequest) (page api.ReadAtResponse, err error) {
+	if !kv.ValidPattern(filter) {
+		return page, jetstream.ErrInvalidKey
+	}
+	err = b.request(ctx, api.ReadAtSubject, filter, req, &page)
+	if Classify(err) != ClassNoResponder && Unsupported(err) && !Denied(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) ||
+		err == nil && page.Remaining == nil {
+		err = ErrNoChanges
+	}
+	return page, err
 }

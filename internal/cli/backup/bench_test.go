@@ -25,7 +25,7 @@ func BenchmarkRestoreLongChain(b *testing.B) {
 		step()
 	}
 	w.close()
-	cleat, endpoint := must(process.Command())[0], "http://"+serveS3(b, r.dir, 25*time.Millisecond, false).Target.(*s3Target).host
+	cleat, endpoint := must(process.Command())[0], "http://"+serveS3(b, r.dir, 25*time.Millisecond, false).Target.(*s3Target).endpoint.explicit.Host
 	var peak int64
 	var cpu time.Duration
 	for b.Loop() {

@@ -288,8 +288,12 @@ func (b *retainedBucket) sendParts(id string, all ...string) error {
 		m.Header.Set("Nats-Batch-Id", id)
 		m.Data, messages = []byte(data), append(messages, m)
 	}
-	messages[len(all)-1].Header.Set(batchCommitHeader, "1")
-	_, err := b.sendBatch(b.ctx, messages)
+	last := len(all) - 1
+	for _, m := range messages[:last] {
+		b.check(b.Conn.PublishMsg(m))
+	}
+	messages[last].Header.Set("Nats-Batch-Commit", "1")
+	_, err := b.JS.PublishMsg(b.ctx, messages[last])
 	return err
 }
 
