@@ -47,8 +47,30 @@ func (t *trial) prepare() error {
 	if err := t.driver.load(t.keys); err != nil {
 		return fmt.Errorf("load: %w", err)
 	}
+	if n := t.cluster.workload.overwrites; n > 0 {
+		if err := t.overwrite(n); err != nil {
+			return fmt.Errorf("overwrite: %w", err)
+		}
+	}
 	time.Sleep(500 * time.Millisecond) // Let the followers finish.
 	return t.hasAllKeys()
+}
+
+// overwrite puts random keys until at least n puts have succeeded.
+func (t *trial) overwrite(n int) error {
+	ctl := &control{}
+	finish, err := t.driver.startLoop(loopSpec{op: opPut, conns: 4, window: 256, size: valueBytes, keys: t.keys}, ctl)
+	if err != nil {
+		return err
+	}
+	err = retry(2*time.Minute, func() error {
+		if done := ctl.done.Load(); done < int64(n) {
+			return fmt.Errorf("%d of %d puts succeeded", done, n)
+		}
+		return nil
+	})
+	ctl.stop.Store(true)
+	return errors.Join(err, finish().err)
 }
 
 func (t *trial) hasAllKeys() error {
@@ -131,8 +153,11 @@ func gets(conns int) func(*trial) (metrics, error) {
 	}
 }
 
+// spreadPuts runs long enough to include the work that a server does for each bucket every few seconds.
 func spreadPuts(t *trial) (metrics, error) {
-	return t.closedLoop(loopSpec{op: opPut, conns: 64, window: 1, size: valueBytes, keys: keySpace, buckets: t.cluster.workload.buckets})
+	long := *t
+	long.warm, long.length = max(t.warm, 5*time.Second), max(t.length, 5*time.Second)
+	return long.closedLoop(loopSpec{op: opPut, conns: 64, window: 1, size: valueBytes, keys: keySpace, buckets: t.cluster.workload.buckets})
 }
 
 // idle counts a second as one operation.

@@ -14,18 +14,25 @@ import (
 const (
 	valueBytes = 128
 	keySpace   = 100_000
+
+	largeBytes, largeClients = 64 << 10, 16
+
+	// A retained revision counts as more than twice valueBytes, so windowPuts overwrites fill a window of windowBytes.
+	windowBytes = 30_000_000
+	windowPuts  = windowBytes / (2 * valueBytes)
 )
 
 // workload is a sequence of steps on one fresh cluster.
 type workload struct {
-	name    string
-	servers int
-	rtt     time.Duration     // added between servers
-	secure  bool              // TLS and passwords; on cleat also grants
-	bucket  map[string]string // cleat's bucket settings
-	keys    int               // loaded before the first step
-	buckets int               // more buckets, created before the first step
-	steps   []step
+	name       string
+	servers    int
+	rtt        time.Duration     // added between servers
+	secure     bool              // TLS and passwords; on cleat also grants
+	bucket     map[string]string // cleat's bucket settings
+	keys       int               // loaded before the first step
+	overwrites int               // of those keys, at random, before the first step
+	buckets    int               // more buckets, created before the first step
+	steps      []step
 
 	without     []kind
 	unpublished bool // for development, and not in the manual; the set-up takes minutes, so all rounds share one cluster
@@ -47,14 +54,17 @@ var (
 )
 
 var suite = []*workload{
-	{name: "put", servers: 3, steps: []step{put1, put64, {"pipelined", puts(4, 256, valueBytes)}, {"large", puts(16, 1, 64<<10)}}},
+	{name: "put", servers: 3, steps: []step{put1, put64, {"pipelined", puts(4, 256, valueBytes)}, {"large", puts(largeClients, 1, largeBytes)}}},
+	{name: "disk", servers: 3, steps: []step{{"once", diskFloor(false)}, {"twice", diskFloor(true)}}, without: append([]kind{baseline}, peers...)},
 	{name: "watch", servers: 3, steps: []step{{"fan-out", fanOut(100, 1000)}, {"failover", failover}}},
 	{name: "get", servers: 3, keys: keySpace, steps: []step{{"get-1", gets(1)}, get64, {"list", listing(false)}, {"values", listing(true)}}},
 	{name: "zones", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64, put64}},
 	{name: "zones-read-leases", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64},
 		bucket: map[string]string{"cleat.reads": "lease"}, without: peers},
-	{name: "secure", servers: 3, secure: true, keys: 10_000, steps: []step{get64, put64},
-		bucket: map[string]string{"cleat.audit": "true", "cleat.retain": "24h"}, without: []kind{etcd, baseline}},
+	{name: "secure", servers: 3, secure: true, keys: 10_000, overwrites: windowPuts, steps: []step{get64, put64},
+		bucket:  map[string]string{"cleat.audit": "true", "cleat.retain": "24h", "cleat.retain_bytes": fmt.Sprint(windowBytes)},
+		without: []kind{etcd}},
+	{name: "thousand", servers: 3, buckets: 1000, steps: []step{{"spread", spreadPuts}}, without: []kind{natsFsync, etcd}},
 	{name: "keys", servers: 1, keys: keySpace, steps: []step{{"restart", restart}}, without: slowToLoad},
 	{name: "rocksdb", servers: 1, keys: 500_000, steps: []step{get64, {"restart", restart}},
 		bucket: map[string]string{"cleat.storage": "rocksdb"}, without: peers},
@@ -94,6 +104,7 @@ var (
 	}}
 	headline = table{"headline", []row{
 		{"Puts per second, 64 clients", "put/put-64", rate, ""},
+		{"The same with TLS; cleat also with grants, audit and retention", "secure/put-64", rate, ""},
 		{"Puts per second, 1 client", "put/put-1", rate, ""},
 		{"Gets per second, 64 clients", "get/get-64", rate, ""},
 		{"Gets per second, 2 ms between servers", "zones/get-64", rate, ""},
@@ -122,6 +133,17 @@ var (
 		{"secure", []row{
 			{"Puts per second", "secure/put-64", rate, ""},
 			{"Gets per second", "secure/get-64", rate, ""},
+			{"CPU per put, µs", "secure/put-64", cpu, ""},
+			{"Memory under puts, MiB", "secure/put-64", memory, ""},
+		}},
+		{"thousand", []row{
+			{"Puts per second", "thousand/spread", rate, ""},
+			{"CPU per put, µs", "thousand/spread", cpu, ""},
+			{"Memory, MiB", "thousand/spread", memory, ""},
+		}},
+		{"disk", []row{
+			{"Limit per second, log only", "disk/once", rate, ""},
+			{"Limit per second, log and storage engine", "disk/twice", rate, ""},
 		}},
 		{"failures", []row{
 			{"Longest pause in puts when the leader is killed, ms", "watch/failover", wait, ""},
@@ -139,7 +161,7 @@ var (
 	// development is printed, but is not in the manual.
 	development = table{"development", []row{
 		{"CPU per pipelined put, µs", "put/pipelined", cpu, ""},
-		{"CPU per put, production configuration, µs", "secure/put-64", cpu, ""},
+		{"CPU per put of 64 KiB, µs", "put/large", cpu, ""},
 		{"CPU per get, production configuration, µs", "secure/get-64", cpu, ""},
 		{"CPU per second with 5,000 idle buckets, µs", "buckets/idle", cpu, ""},
 		{"CPU per put to one of 5,000 buckets, µs", "buckets/put-64", cpu, ""},
