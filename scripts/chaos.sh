@@ -11,7 +11,8 @@ cycles=${CYCLES:-100} mib=${MIB:-300}
 # name | flags of go test | description. A suite marked "root" needs root, loop devices and strace.
 suites="
 all               | -tags invariants                                                        | every suite that needs no root, with a few faults each
-production        |                                                                         | all features together, from an upgrade of 0.3 to the loss of the cluster; COUNT runs
+production        |                                                                         | all features together, from an upgrade of 0.4 to the loss of the cluster; COUNT runs
+bystander         |                                                                         | the slowest put during maintenance of an aged bucket, for each number in REVISIONS
 kill              | -run TestChaosKill -cycles $cycles                                      | kill -9 of a single server
 powercut          | -tags faults -run TestPowerCut -cuts $cycles                            | root: simulated power cuts on a real file system
 syncfail          | -tags faults -run TestSyncFailure                                       | root: an fsync fails, followed by a power cut
@@ -43,8 +44,16 @@ linearizable      | -run TestLinearizableWith|TestStaleReads -kills $cycles -ops
 linearizable-mix  | -run TestLinearizableMix -kills $cycles                                 | the same with five servers, every engine and every bucket operation
 "
 if [ "${1:-}" = production ]; then
-  scripts/released.sh 93eccc63 bin/cleat-0.3
-  CLEAT_COMPAT_SERVER="bin/cleat server" exec go test -v -count="${COUNT:-1}" -timeout 120m ./test/production -full-disk -released "$PWD/bin/cleat-0.3"
+  scripts/released.sh 16227560 bin/cleat-0.4
+  CLEAT_COMPAT_SERVER="bin/cleat server" exec go test -v -count="${COUNT:-1}" -timeout 120m ./test/production \
+    -revisions "${REVISIONS:-1000000}" -watchers 100 -absence 30s -full-disk -released "$PWD/bin/cleat-0.4"
+fi
+if [ "${1:-}" = bystander ]; then
+  status=0
+  for revisions in ${REVISIONS:-300000 3000000}; do
+    CLEAT_COMPAT_SERVER="bin/cleat server" go test -bench "Bystander/${ENGINE:-}" -benchtime 1x -timeout 120m ./test/aged -revisions "$revisions" || status=1
+  done
+  exit $status
 fi
 while IFS= read -r line; do
   read -r name _ <<<"$line"

@@ -4,6 +4,8 @@
 // After each event, a ledger that the clients keep is compared with the cluster. The package uses only what an operator
 // has: processes, configuration files, the command line, HTTP and the official Go client.
 //
-// "make test" runs a short form. "make chaos SUITE=production" adds the upgrade from version 0.3, and as root on Linux the
+// Two buckets start out aged, one on each engine; see package aged.
+//
+// "make test" runs a short form. "make chaos SUITE=production" adds the upgrade from version 0.4, and as root on Linux the
 // full disk.
 package production

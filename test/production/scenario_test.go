@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	released = flag.String("released", "", "the `binary` of version 0.3, to start with a rolling upgrade from it")
+	released = flag.String("released", "", "the `binary` of version 0.4, to start with a rolling upgrade from it")
 	fullDisk = flag.Bool("full-disk", false, "fill a server's disk; needs root on Linux")
 )
 
@@ -27,6 +27,7 @@ var (
 type scenario struct {
 	*cluster
 	apps    *applications
+	aged    *agedClients
 	target  string
 	backup  *program
 	metrics string // the backup's address
@@ -37,6 +38,8 @@ func TestProduction(t *testing.T) {
 	s.target, s.metrics = filepath.Join(s.dir, "backups"), address(t)
 	s.apps = newApplications(s.cluster)
 	defer s.apps.stop()
+	s.aged = &agedClients{apps: s.apps, cancel: func() {}}
+	defer s.aged.stop()
 	for _, step := range []struct {
 		name string
 		run  func()
@@ -46,8 +49,10 @@ func TestProduction(t *testing.T) {
 		{"rolling upgrade", s.upgrade, *released == ""},
 		{"new settings", s.enableSettings, false},
 		{"partition", s.partition, false},
+		{"absence", s.stayAway, false},
 		{"replaced server", s.replaceServer, false},
 		{"full disk", s.fillDisk, !s.ownVolumes},
+		{"compaction", s.compact, false},
 		{"bad import", s.badImport, false},
 		{"loss of the cluster", s.loseCluster, false},
 	} {
@@ -59,9 +64,12 @@ func TestProduction(t *testing.T) {
 		step.run()
 		s.awaitHealthy()
 		s.apps.verify()
+		s.aged.verify()
 		// The applications are redeployed, and declare their buckets again.
 		s.apps.stop()
 		s.apps.start()
+		s.aged.stop()
+		s.aged.start(s.servers[0].binary == s.binary) // A released server stalls when such watchers resume.
 		if t.Logf("%s: %.0f s; %s", step.name, time.Since(began).Seconds(), s.apps); t.Failed() {
 			return
 		}
@@ -80,6 +88,7 @@ func (s *scenario) start() {
 		s.apps.declare(operator, bucket)
 	}
 	s.cli(operator, "put from 1000\nput to 0\n", "kv", "txn", "bank")
+	s.aged.age()
 	s.apps.start()
 	s.backup = s.background("backup", s.command(backupUser, "backup", "create", s.target, "--follow", "--keep", "30d", "--interval", "1s", "--metrics", s.metrics))
 }
@@ -106,7 +115,7 @@ func (s *scenario) awaitFormat() {
 	})
 }
 
-// enableSettings turns on what version 0.4 adds: grants, and defaults for new buckets.
+// enableSettings turns on grants, and defaults for new buckets.
 func (s *scenario) enableSettings() {
 	s.awaitFormat()
 	s.newSettings = true
@@ -150,7 +159,7 @@ func (s *scenario) fillDisk() {
 	s.must(err)
 	zeros, err := os.Open("/dev/zero")
 	s.must(err)
-	if _, err := io.CopyN(filler, zeros, 2*volumeBytes); !errors.Is(err, syscall.ENOSPC) {
+	if _, err := io.CopyN(filler, zeros, 2*volumeBytes()); !errors.Is(err, syscall.ENOSPC) {
 		s.t.Fatalf("the disk did not fill: %v", err)
 	}
 	s.must(errors.Join(filler.Close(), zeros.Close()))
@@ -193,6 +202,7 @@ func (s *scenario) loseCluster() {
 		server.stop(syscall.SIGKILL)
 	}
 	s.apps.stop()
+	s.aged.stop()
 	s.apps.forgetAfter(saved)
 	for _, server := range s.servers {
 		s.wipe(server)
@@ -211,14 +221,15 @@ func (s *scenario) loseCluster() {
 	}
 }
 
-const volumeBytes = 512 << 20
+// volumeBytes leaves room for the aged buckets.
+func volumeBytes() int64 { return 512<<20 + 2000*int64(*revisions) }
 
 // mountVolume gives a directory a small file system of its own, if the test may.
 func mountVolume(t *testing.T, dir string) bool {
 	if !*fullDisk || runtime.GOOS != "linux" || os.Getuid() != 0 {
 		return false
 	}
-	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", fmt.Sprint("size=", volumeBytes), "tmpfs", dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", fmt.Sprint("size=", volumeBytes()), "tmpfs", dir).CombinedOutput(); err != nil {
 		t.Fatalf("mount: %v: %s", err, out)
 	}
 	t.Cleanup(func() { exec.Command("umount", dir).Run() })
