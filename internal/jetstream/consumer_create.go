@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
@@ -76,9 +77,26 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 		case replicatedIn(&q.Config, cs.Config()):
 			c.createReplicated(cs, set, &q)
 		default:
-			c.readSkipping(cs, skipsBacklog(cs.Config(), &q.Config), func(source *stream.Stream) { c.createEphemeral(source, set, &q) })
+			c.readSkipping(cs, skipsBacklog(cs.Config(), &q.Config), func(source *stream.Stream) {
+				c.searching(source, &q.Config, func() { c.createEphemeral(source, set, &q) })
+			})
 		}
 	})
+}
+
+// largeStreamBytes is the size from which counting a new consumer's messages can occupy a worker noticeably.
+const largeStreamBytes = 8 << 20
+
+// searching runs the creation of a consumer. If that may search a large stream, it moves to the account's workers for
+// scans, so that a fleet of resuming watchers delays no other API request.
+func (c consumerCall) searching(source *stream.Stream, cfg *api.ConsumerConfig, create func()) {
+	switch {
+	case source.StoredBytes() < largeStreamBytes || !consumer.HoldsFirst(cfg):
+		create()
+	case !c.tenant().Scans.Do(len(c.body), func(*broker.Batch) { c.contained(create)() }):
+		c.svc.announce.callDropped()
+		c.refuse(api.ErrTooManyRequests)
+	}
 }
 
 // stayAsItIs takes from a consumer that exists what a request for it does not decide: until when it is paused, for only
