@@ -283,19 +283,21 @@ func (k *kvCommand) editCommand() *cobra.Command {
 			if err != nil {
 				return kvclient.Explain(err, args[0], "")
 			}
-			info, err := streamInfo(ctx, kv)
+			var info *jetstream.StreamInfo
+			var cfg jetstream.StreamConfig
+			err = r.API().EditBucket(ctx, args[0], func(current *jetstream.StreamInfo) (_ jetstream.StreamConfig, err error) {
+				info = current
+				if info.Config.Sources, err = withoutSources(info.Config.Sources, b.noSources); err != nil {
+					return cfg, err
+				}
+				cfg = b.edited(args[0], &info.Config)
+				if !removesSetting(&info.Config, &cfg) {
+					// Without the server's metadata, the update inherits a setting that was added since it read the bucket.
+					cfg.Metadata = api.WithoutServerMetadata(cfg.Metadata)
+				}
+				return cfg, nil
+			})
 			if err != nil {
-				return err
-			}
-			if info.Config.Sources, err = withoutSources(info.Config.Sources, b.noSources); err != nil {
-				return err
-			}
-			cfg := b.edited(args[0], &info.Config)
-			if !removesSetting(&info.Config, &cfg) {
-				// Without the server's metadata, the update inherits a setting that was added since it read the bucket.
-				cfg.Metadata = api.WithoutServerMetadata(cfg.Metadata)
-			}
-			if _, err = r.JS.UpdateStream(ctx, cfg); err != nil {
 				return kvclient.Explain(err, args[0], "")
 			}
 			r.warnOfMarkerTTL(b, &cfg)

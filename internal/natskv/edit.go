@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -17,18 +18,21 @@ const (
 	editPauseMax    = 50 * time.Millisecond
 )
 
-// EditStream replaces a stream's configuration with the result of edit, which runs again if another client changes the
+// Edit derives a bucket's new configuration from its current state.
+type Edit func(*jetstream.StreamInfo) (jetstream.StreamConfig, error)
+
+// EditBucket replaces a bucket's configuration with the result of edit, which runs again if another client changes the
 // configuration first. Older servers and nats-server cannot detect that, so there the last update wins.
-func (a API) EditStream(ctx context.Context, stream string, edit func(*jetstream.StreamInfo) jetstream.StreamConfig) error {
+func (a API) EditBucket(ctx context.Context, bucket string, edit Edit) error {
 	for attempt := 1; ; attempt++ {
-		err := a.editOnce(ctx, stream, edit)
+		err := a.editOnce(ctx, kv.StreamName(bucket), edit)
 		if !HasCode(err, api.ErrConfigChanged.ErrCode) || attempt == editAttemptsMax || !loop.Sleep(ctx, rand.N(editPauseMax)) {
 			return err
 		}
 	}
 }
 
-func (a API) editOnce(ctx context.Context, stream string, edit func(*jetstream.StreamInfo) jetstream.StreamConfig) error {
+func (a API) editOnce(ctx context.Context, stream string, edit Edit) error {
 	var read struct {
 		jetstream.StreamInfo
 		Exact   json.RawMessage `json:"config"` // with the fields that nats.go does not know
@@ -40,7 +44,10 @@ func (a API) editOnce(ctx context.Context, stream string, edit func(*jetstream.S
 	if err := json.Unmarshal(read.Exact, &read.Config); err != nil {
 		return err
 	}
-	cfg := edit(&read.StreamInfo)
+	cfg, err := edit(&read.StreamInfo)
+	if err != nil {
+		return err
+	}
 	if read.History != nil { // The server is cleat 0.5 or later, although others in its cluster may not be.
 		request := struct {
 			jetstream.StreamConfig
@@ -50,6 +57,6 @@ func (a API) editOnce(ctx context.Context, stream string, edit func(*jetstream.S
 			return err
 		}
 	}
-	_, err := a.UpdateStream(ctx, cfg)
+	_, err = a.UpdateStream(ctx, cfg)
 	return err
 }
