@@ -74,10 +74,11 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 		}
 		defer session.Close()
 		r := &clientRun{
-			Client: kvclient.Client{Session: session, Message: string(k.message), Lease: string(k.lease), TTL: k.ttl},
-			out:    k.printer(os.Stdout),
-			style:  cli.StyleFor(os.Stdout, session.Colors),
-			ask:    &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
+			Client: kvclient.Client{Session: session, Message: string(k.message), Lease: string(k.lease), TTL: k.ttl,
+				Warn: func(text string) { note("warning: " + text) }},
+			out:   k.printer(os.Stdout),
+			style: cli.StyleFor(os.Stdout, session.Colors),
+			ask:   &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
 		}
 		r.out.Target = session.Target
 		err = do(ctx, r, args)

@@ -127,8 +127,12 @@ func (r *clientRun) touch(ctx context.Context, bucket, key string) (uint64, erro
 			return 0, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s has no TTL to restart", bucket, key),
 				Hints: []string{"a key gets its TTL when it is created: cleat kv create " + cli.Words(bucket, key) + " VALUE --ttl 30s"}}
 		}
+		owned := e.Header.Get(api.HeaderSession) != ""
 		e.Header = touchedHeader(e.Header)
 		if revision, err := b.Write(ctx, e, &e.Revision); !natskv.Conflict(err) {
+			if err == nil && owned {
+				r.Warn("key " + key + " is ephemeral and now belongs to this command's connection, so it will be deleted after the command ends")
+			}
 			return revision, err
 		}
 	}

@@ -23,10 +23,11 @@ The file, or standard input, has one change per line:
   del KEY [REVISION]         delete a key, optionally only at this revision
   purge KEY                  delete a key and its history
   check KEY REVISION         require that a key is at this revision, without changing it
+  check KEY absent           require that a key is new or deleted
 
 A value extends to the end of the line, without the spaces around it. A value in double quotes is a JSON string:
 " two\nlines ". Empty lines and lines that start with # are ignored. A transaction has at most 1,000 changes. If any
-condition fails, nothing changes. Readers and watchers never see part of a transaction.`,
+condition fails, nothing changes. A get never sees part of a transaction; a watcher receives its changes one by one.`,
 		Example:           "  printf 'update from 7 60\\nupdate to 9 140\\n' | cleat kv txn ACCOUNTS",
 		Args:              cli.Args("<bucket> [file]"),
 		ValidArgsFunction: k.completeBucket,

@@ -21,6 +21,8 @@ type Client struct {
 	Lease   string        // the id of the lease that Writable attaches keys to, or ""
 	Message string        // the reason that writes carry; see Writable
 	TTL     time.Duration // of the keys that Writable writes, or 0
+
+	Warn func(text string) // receives the warnings about writes; may be nil
 }
 
 // APIPrefix returns the prefix of this connection's JetStream API subjects, with its final dot.

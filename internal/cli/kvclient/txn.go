@@ -36,6 +36,13 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 	}
 	bucket = b.Name
 	ops := c.ops(steps)
+	var puts []overwrite
+	for _, op := range ops {
+		if !op.CheckOnly && op.Operation == kv.Put {
+			puts = append(puts, overwrite{natskv.Entry{Key: op.Key}, op.Header})
+		}
+	}
+	c.readPriors(ctx, b, puts)
 	revision, err := b.Commit(ctx, ops)
 	switch {
 	case natskv.Conflict(err):
@@ -48,6 +55,7 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 	case err != nil:
 		return nil, Explain(err, bucket, "")
 	}
+	c.warnOfLifetimes(ctx, b, puts)
 	changes := len(slices.DeleteFunc(ops, func(op natskv.Op) bool { return op.CheckOnly }))
 	return &TxnResult{Bucket: bucket, Revision: revision, Changes: uint64(changes)}, nil
 }
@@ -62,7 +70,7 @@ func tooLarge(err error) bool {
 func (c Client) ops(steps []Step) []natskv.Op {
 	ops := make([]natskv.Op, len(steps))
 	for i, s := range steps {
-		op := natskv.Op{Key: s.key, Value: s.value, Header: c.header(), Revision: s.revision, Absent: s.op == "create", CheckOnly: s.op == "check"}
+		op := natskv.Op{Key: s.key, Value: s.value, Header: c.header(), Revision: s.revision, Absent: s.absent(), CheckOnly: s.op == "check"}
 		if s.ttl != "" {
 			op.Header.Set(jetstream.MsgTTLHeader, s.ttl)
 		}
@@ -82,15 +90,15 @@ func (c Client) ops(steps []Step) []natskv.Op {
 func explainTransaction(ctx context.Context, b *natskv.Bucket, steps []Step, cause error) error {
 	e := &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("nothing was changed: %w", cause)}
 	for _, s := range steps {
-		if s.revision == nil && s.op != "create" {
+		if s.revision == nil && !s.absent() {
 			continue
 		}
 		now, err := b.Newest(ctx, s.key)
 		switch {
-		case err != nil, s.op == "create" && !now.Exists():
+		case err != nil, s.absent() && !now.Exists():
 		case now.Revision == 0 && *s.revision != 0:
 			e.Hints = append(e.Hints, fmt.Sprintf("line %d: key %s does not exist", s.line, s.key))
-		case s.op == "create":
+		case s.absent():
 			e.Hints = append(e.Hints, fmt.Sprintf("line %d: key %s exists, at revision %d", s.line, s.key, now.Revision))
 		case now.Revision != *s.revision:
 			e.Hints = append(e.Hints, fmt.Sprintf("line %d: key %s is at revision %d, not %d", s.line, s.key, now.Revision, *s.revision))

@@ -23,6 +23,9 @@ type Step struct {
 	ttl      string  // the Nats-TTL header, or ""
 }
 
+// absent reports whether the key must be new or deleted.
+func (s *Step) absent() bool { return s.op == "create" || s.op == "check" && s.revision == nil }
+
 // ParseTransaction parses the text of a transaction, one change per line.
 func ParseTransaction(data []byte) ([]Step, error) {
 	text, err := keyfile.Decode(data)
@@ -46,7 +49,7 @@ func ParseTransaction(data []byte) ([]Step, error) {
 		s.line = n
 		if first, again := changed[s.key]; !again && s.op != "check" {
 			changed[s.key] = n
-		} else if again && (s.revision != nil || s.op == "create") {
+		} else if again && (s.revision != nil || s.absent()) {
 			return nil, cli.Usagef("line %d: line %d already changes key %s, so only put, del and purge without a revision can follow", n, first, s.key)
 		}
 		steps = append(steps, s)
@@ -78,6 +81,9 @@ func parseStep(text string) (s Step, err error) {
 	}
 	if s.key, rest = cutWord(rest); !kv.ValidKey(s.key) {
 		return s, fmt.Errorf("invalid key %q: use letters, digits, - / _ = and single dots between them", s.key)
+	}
+	if s.op == "check" && rest == "absent" {
+		return s, nil
 	}
 	valueless := s.op != "put" && s.op != "create" && s.op != "update"
 	if s.op == "update" || s.op == "check" || valueless && s.op != "purge" && rest != "" {
