@@ -56,6 +56,9 @@ func run(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	err = openFleet(dir)
+	if fleetHub != nil {
+		defer fleetHub.Close()
+	}
 	for _, s := range fleet {
 		defer s.Close()
 	}
@@ -73,6 +76,9 @@ func run(m *testing.M) int {
 }
 
 func openFleet(dir string) error {
+	if way := os.Getenv("CLEAT_COMPAT_GRANTED"); way != "" {
+		return openGrantedFleet(dir, way)
+	}
 	n, err := strconv.Atoi(cmp.Or(os.Getenv("CLEAT_COMPAT_SERVERS"), "1"))
 	if err != nil || n < 1 {
 		return fmt.Errorf("CLEAT_COMPAT_SERVERS: %q is no number of servers", os.Getenv("CLEAT_COMPAT_SERVERS"))

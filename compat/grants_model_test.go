@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -26,7 +27,10 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-var grantsSeed = flag.Uint64("grants.seed", 1, "seed of TestClusterGrantsAgainstModel")
+var (
+	grantsSeed     = flag.Uint64("grants.seed", 1, "seed of TestClusterGrantsAgainstModel")
+	grantsReleased = flag.String("grants.released", "", "a released cleat binary, which the tests of grants mix with the new one")
+)
 
 var (
 	modelKeys    = []string{"a.1", "a.2", "b.1", "b.2", "c"}
@@ -54,6 +58,14 @@ func (u modelUser) may(action, bucket, key string) (allowed bool) {
 		}
 	}
 	return allowed
+}
+
+// hears reports whether the user receives a republished key, given the permission to subscribe.
+func (u modelUser) hears(bucket, key string, exclusive bool) bool {
+	if !exclusive {
+		u = append(modelUser{{"*", "allow", []string{">"}, []string{"read"}}}, u...)
+	}
+	return u.may("read", bucket, key)
 }
 
 // among returns the keys that match the filter, and those of them on which the user may perform the action.
@@ -113,6 +125,7 @@ func modelValue(bucket, key string) string { return "value(" + bucket + "/" + ke
 type grantsTrial struct {
 	context.Context
 	user                modelUser
+	exclusive           bool
 	js                  jetstream.JetStream
 	api, put            string // the prefixes of requests and of writes
 	bucket, key, filter string
@@ -147,6 +160,12 @@ func (x *grantsTrial) send(subj, body string, header ...string) (*nats.Msg, erro
 func (x *grantsTrial) ask(request, body string) error {
 	_, err := x.send(x.api+request, body)
 	return err
+}
+
+// needsRepublishRights reports whether an administrator may be refused a configuration only because it republishes. A
+// server in another domain cannot see that this setting is unchanged.
+func (x *grantsTrial) needsRepublishRights() bool {
+	return strings.Contains(x.bucket, "-edge") && x.user.mayAll("admin", x.bucket, ">") && !x.user.mayAll("read", x.bucket, ">")
 }
 
 // snapshot receives a whole snapshot of the bucket.
@@ -369,14 +388,31 @@ var grantsRequests = map[string]func(x *grantsTrial) (permitted bool, err error)
 		return x.user.mayAll("read", x.bucket, ">"), x.snapshot()
 	},
 	"declare": func(x *grantsTrial) (bool, error) {
+		if x.needsRepublishRights() {
+			return true, nil
+		}
 		return x.user.opens(x.bucket), errors.Join(x.ask("INFO", ""), x.ask("STREAM.CREATE."+x.stream(), string(x.config)), x.ask("STREAM.UPDATE."+x.stream(), string(x.config)))
 	},
 	"configure": func(x *grantsTrial) (bool, error) {
+		if x.needsRepublishRights() {
+			return true, nil
+		}
 		err := x.ask("STREAM.UPDATE."+x.stream(), `{"description":"changed",`+string(x.config[1:]))
 		if err == nil {
 			err = x.ask("STREAM.UPDATE."+x.stream(), string(x.config))
 		}
 		return x.user.mayAll("admin", x.bucket, ">"), err
+	},
+	"republish": func(x *grantsTrial) (bool, error) { // eavesdrop checks the keys that must not arrive.
+		sub, err := x.js.Conn().SubscribeSync("changes." + x.bucket + "." + x.key)
+		if err != nil {
+			return true, err
+		}
+		defer sub.Unsubscribe()
+		if err = errors.Join(x.js.Conn().Flush(), x.restore(">", nil)); err == nil && x.user.hears(x.bucket, x.key, x.exclusive) {
+			_, err = sub.NextMsgWithContext(x)
+		}
+		return true, err
 	},
 	"list buckets": func(x *grantsTrial) (bool, error) {
 		reply, err := x.send(x.api+"STREAM.NAMES", "")
@@ -428,7 +464,7 @@ var (
 
 // eavesdrop subscribes to all that the user may subscribe to, and fails the test if a message has an unreadable key or
 // value. named returns the keys that the user's own requests have named.
-func eavesdrop(t *testing.T, nc *nats.Conn, u modelUser) (named func(bucket string, keys ...string)) {
+func eavesdrop(t *testing.T, nc *nats.Conn, u modelUser, exclusive bool) (named func(bucket string, keys ...string)) {
 	var own sync.Map
 	check := func(m *nats.Msg) {
 		m.Header.Del("Nats-Expected-Last-Subject-Sequence-Subject") // A writer's headers are part of its value.
@@ -439,6 +475,9 @@ func eavesdrop(t *testing.T, nc *nats.Conn, u modelUser) (named func(bucket stri
 		}
 		for _, re := range []*regexp.Regexp{seenValue, seenKey} {
 			for _, found := range re.FindAllStringSubmatch(text, -1) {
+				if strings.HasPrefix(m.Subject, "changes.") && u.hears(found[1], found[2], exclusive) {
+					continue
+				}
 				_, echoed := own.Load(found[1] + found[2])
 				if !u.may("read", found[1], found[2]) && !(echoed && re == seenKey && !strings.HasPrefix(m.Subject, "$KV.")) {
 					t.Errorf("user %v received %s in %s", u, found[0], text)
@@ -446,7 +485,7 @@ func eavesdrop(t *testing.T, nc *nats.Conn, u modelUser) (named func(bucket stri
 			}
 		}
 	}
-	for _, subj := range []string{"_INBOX.>", "$KV.>"} {
+	for _, subj := range []string{"_INBOX.>", "$KV.>", "changes.>"} {
 		_, err := nc.Subscribe(subj, check)
 		must(t, err)
 	}
@@ -462,40 +501,127 @@ func eavesdrop(t *testing.T, nc *nats.Conn, u modelUser) (named func(bucket stri
 func TestClusterGrantsAgainstModel(t *testing.T) {
 	t.Logf("-grants.seed=%d", *grantsSeed)
 	r := rand.New(rand.NewPCG(*grantsSeed, 0))
-	users := make([]modelUser, 5)
+	rounds := []grantsRound{randomRound(r, false), randomRound(r, true)}
+	r.Shuffle(len(rounds), func(i, j int) { rounds[i], rounds[j] = rounds[j], rounds[i] })
+	var released []string
+	current := 3 // hub servers
+	if *grantsReleased != "" {
+		released, current = []string{*grantsReleased, "server"}, 2
+	}
 	var entries, imported, links, linked []string
 	ports, httpAddress := []string{leafPort(t), leafPort(t), leafPort(t)}, freeAddress(t)
-	for i := range users {
-		users[i] = randomUser(r)
-		entries = append(entries, fmt.Sprintf("{user: u%d, password: pw, kv: %v}", i, users[i]))
-		imported = append(imported, fmt.Sprintf("{user: i%d, password: pw, kv: %v}", i, users[i]))
-		links = append(links, fmt.Sprintf(`{url: "nats-leaf://u%d:pw@%s", account: L%[1]d}`, i, ports[i%3]))
+	for i := range rounds[0].users {
+		entries = append(entries, fmt.Sprintf("{user: u%d, password: pw, permissions: $SUBJECTS, kv: $G%[1]d}", i))
+		imported = append(imported, fmt.Sprintf("{user: i%d, password: pw, permissions: $SUBJECTS, kv: $G%[1]d}", i))
+		links = append(links, fmt.Sprintf(`{url: "nats-leaf://u%d:pw@%s", account: L%[1]d}`, i, ports[i%current]))
 		linked = append(linked, fmt.Sprintf("L%d { users: [{user: l%[1]d, password: pw}] }", i))
 	}
-	hub := matrixCluster(t, "hub", func(i int) string {
-		return fmt.Sprintf(`leafnodes { listen: %q }
+	hub := process.NewWrittenCluster(t, 3, func(i int, s *process.Server, routes []string) string {
+		settings := fmt.Sprintf("kv { exclusive_grants: $EXCLUSIVE\n%s }", map[int]string{0: fmt.Sprintf("http: %q", httpAddress)}[i])
+		if i >= current {
+			s.Command, settings = released, "logtime: $EXCLUSIVE" // A variable must be used.
+		}
+		return fmt.Sprintf(`%v
+			server_name: hub%d, listen: %q, http: %q, jetstream { store_dir: %q, domain: hub }
+			cluster { name: hub, listen: %q, routes: ["nats://%s"] }
+			leafnodes { listen: %q }
 			accounts {
 				APP { jetstream: enabled, users: [{user: app, password: pw}, %s]
-					exports: [{service: "$JS.API.>", response_type: stream}, {service: "$KV.>"}, {stream: "_INBOX.>"}] }
-				IMPORTER { users: [%s], imports: [{stream: {account: APP, subject: "_INBOX.>"}},
+					exports: [{service: "$JS.API.>", response_type: stream}, {service: "$KV.>"}, {stream: "_INBOX.>"}, {stream: "changes.>"}] }
+				IMPORTER { users: [%s], imports: [{stream: {account: APP, subject: "_INBOX.>"}}, {stream: {account: APP, subject: "changes.>"}},
 					{service: {account: APP, subject: "$JS.API.>"}, to: "app.api.>"}, {service: {account: APP, subject: "$KV.>"}, to: "app.api.$KV.>"}] }
 			}
-			%s`, ports[i], strings.Join(entries, ", "), strings.Join(imported, ", "), map[int]string{0: fmt.Sprintf("kv { http: %q }", httpAddress)}[i])
+			%s
+			`, rounds[0], i, s.Addr, s.HTTP, filepath.Join(s.Dir, "data"), routes[i], strings.Join(routes, `", "nats://`), ports[i],
+			strings.Join(entries, ", "), strings.Join(imported, ", "), settings)
 	})
-	edge := leafServer(t, "edge", nil, fmt.Sprintf(`remotes: [{url: "nats-leaf://app:pw@%s", account: APP}]`, ports[0]),
-		fmt.Sprintf("accounts { APP { users: [%s] } }", strings.Join(entries, ", ")))
-	linkedEdge := leafServer(t, "links", nil, "remotes: ["+strings.Join(links, ", ")+"]", "accounts {\n"+strings.Join(linked, "\n")+"\n}")
+	edge := leafServer(t, "edge", nil, fmt.Sprintf(`remotes: [{url: "nats-leaf://app:pw@%s", account: APP}]`, ports[2]),
+		rounds[0].String(), "kv { exclusive_grants: $EXCLUSIVE }", fmt.Sprintf("accounts { APP { users: [%s] } }", strings.Join(entries, ", ")))
+	linkedEdge := leafServer(t, "links", released, "remotes: ["+strings.Join(links, ", ")+"]", "accounts {\n"+strings.Join(linked, "\n")+"\n}")
 
-	for i, way := range []grantsWay{
-		{name: "replica", servers: hub, replicas: 3, user: "u"},
-		{name: "forwarded", servers: hub, replicas: 1, user: "u"},
-		{name: "domain", servers: hub, replicas: 1, user: "u", prefix: "$JS.hub.API"},
-		{name: "import", servers: hub, replicas: 1, user: "i", prefix: "app.api"},
+	ways := []grantsWay{
+		{name: "replica", servers: hub[:current], replicas: 3, user: "u"},
+		{name: "forwarded", servers: hub[:current], replicas: 1, user: "u"},
+		{name: "domain", servers: hub[:current], replicas: 1, user: "u", prefix: "$JS.hub.API"},
+		{name: "import", servers: hub[:current], replicas: 1, user: "i", prefix: "app.api"},
 		{name: "edge", servers: []*process.Server{edge}, replicas: 1, user: "u", prefix: "$JS.hub.API"},
 		{name: "link", servers: []*process.Server{linkedEdge}, replicas: 1, user: "l", prefix: "$JS.hub.API"},
-		{name: "http", servers: hub, replicas: 1, user: "u", http: httpAddress},
-	} {
-		t.Run(way.name, func(t *testing.T) { way.run(t, rand.New(rand.NewPCG(*grantsSeed, uint64(i+1))), hub[i%3], users) })
+		{name: "http", servers: hub[:current], replicas: 1, user: "u", http: httpAddress},
+	}
+	var buckets [][]grantsTrial
+	for i, way := range ways {
+		buckets = append(buckets, way.buckets(t, hub[i%3]))
+	}
+	for n, round := range rounds {
+		if n > 0 {
+			watchAcrossReload(t, hub[0], buckets[0], rounds[n-1], round, append(hub, edge))
+		}
+		for i, way := range ways {
+			t.Run(fmt.Sprintf("%s,exclusive=%t", way.name, round.exclusive), func(t *testing.T) {
+				way.run(t, rand.New(rand.NewPCG(*grantsSeed, uint64(n*len(ways)+i+1))), buckets[i], round)
+			})
+		}
+	}
+}
+
+// grantsRound is the configuration between two reloads.
+type grantsRound struct {
+	users     []modelUser
+	exclusive bool // The users may then publish to every subject, which must give them nothing.
+}
+
+func randomRound(r *rand.Rand, exclusive bool) grantsRound {
+	return grantsRound{[]modelUser{randomUser(r), randomUser(r), randomUser(r)}, exclusive}
+}
+
+// String returns the variables of the configuration.
+func (g grantsRound) String() string {
+	text := `EXCLUSIVE: false, SUBJECTS: {publish: "changes.>", subscribe: "changes.>"}`
+	if g.exclusive {
+		text = `EXCLUSIVE: true, SUBJECTS: {publish: ">", subscribe: ">"}`
+	}
+	for i, u := range g.users {
+		text += fmt.Sprintf("\nG%d: %v", i, u)
+	}
+	return text
+}
+
+// watchAcrossReload reloads the servers. Watchers that were running must then get exactly the changes that the new grants
+// permit.
+func watchAcrossReload(t *testing.T, at *process.Server, buckets []grantsTrial, old, next grantsRound, servers []*process.Server) {
+	var checks []func()
+	for i, user := range next.users {
+		js := connectJS(t, at, nats.UserInfo(fmt.Sprint("u", i), "pw"))
+		defer js.Conn().Close()
+		for _, x := range buckets {
+			if !old.users[i].maySome("read", x.bucket, ">") {
+				continue
+			}
+			kv, err := js.KeyValue(x, x.bucket)
+			must(t, err)
+			w, err := kv.WatchAll(x)
+			must(t, err)
+			for <-w.Updates() != nil {
+			}
+			checks = append(checks, func() {
+				for _, missing := user.among(modelKeys, "read", x.bucket, ">"); len(missing) > 0; {
+					e := <-w.Updates()
+					if e == nil || !user.may("read", x.bucket, e.Key()) {
+						t.Fatalf("got %v while waiting for %q; user %v, earlier %v", e, missing, user, old.users[i])
+					}
+					missing = slices.DeleteFunc(missing, func(key string) bool { return key == e.Key() })
+				}
+			})
+		}
+	}
+	for _, s := range servers {
+		reconfigure(t, s, old.String(), next.String())
+	}
+	for _, x := range buckets {
+		must(t, x.restore(">", nil))
+	}
+	for _, check := range checks {
+		check()
 	}
 }
 
@@ -520,6 +646,7 @@ func (way *grantsWay) buckets(t *testing.T, hub *process.Server) (trials []grant
 		cfg := jetstream.StreamConfig{
 			Name: x.stream(), Subjects: []string{x.subject(">")}, Replicas: way.replicas, MaxMsgsPerSubject: 3, Discard: jetstream.DiscardNew,
 			AllowRollup: true, DenyDelete: true, AllowDirect: true, AllowAtomicPublish: true, Metadata: map[string]string{"cleat.retain": "1h"},
+			RePublish: &jetstream.RePublish{Source: x.subject(">"), Destination: "changes." + bucket + ".>"},
 		}
 		_, err := createStream(t, admin, cfg).CreateConsumer(x, jetstream.ConsumerConfig{Name: x.watcher, AckPolicy: jetstream.AckNonePolicy, InactiveThreshold: time.Hour})
 		must(t, err)
@@ -534,14 +661,13 @@ func (way *grantsWay) buckets(t *testing.T, hub *process.Server) (trials []grant
 	return trials
 }
 
-func (way *grantsWay) run(t *testing.T, r *rand.Rand, hub *process.Server, users []modelUser) {
-	buckets := way.buckets(t, hub)
-	for i, user := range users {
+func (way *grantsWay) run(t *testing.T, r *rand.Rand, buckets []grantsTrial, round grantsRound) {
+	for i, user := range round.users {
 		name := fmt.Sprint(way.user, i)
 		nc := way.servers[i%len(way.servers)].Connect(t, nats.UserInfo(name, "pw"))
 		js, err := jetstream.NewWithAPIPrefix(nc, buckets[0].api)
 		must(t, err)
-		named, requests := eavesdrop(t, nc, user), grantsRequests
+		named, requests := eavesdrop(t, nc, user, round.exclusive), grantsRequests
 		if way.http != "" {
 			requests = httpRequests(httpUser{t: t, address: way.http, login: login{user: name, password: "pw"}})
 		}
@@ -558,6 +684,7 @@ func (way *grantsWay) run(t *testing.T, r *rand.Rand, hub *process.Server, users
 		for _, request := range slices.Repeat(slices.Sorted(maps.Keys(requests)), len(grantsRequests)/len(requests)) {
 			x := pickOne(r, buckets...)
 			x.user, x.js, x.key, x.filter = user, js, pickOne(r, modelKeys...), pickOne(r, pickOne(r, modelFilters...), ">")
+			x.exclusive = round.exclusive
 			named(x.bucket, x.filter)
 			ctx, cancel := context.WithTimeout(x.Context, 2*wait)
 			x.Context = ctx
