@@ -76,6 +76,7 @@ compat: build deps ## The official clients alone, with SERVERS servers; COMPAT_W
 upgrade: build ## Rolling upgrade from the revision FROM under load, and (except from 8f7d213) a held upgrade and its rollback.
 	scripts/released.sh $(FROM) bin/cleat-released
 	CLEAT_COMPAT_SERVER="bin/cleat-released server" go test -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
+	$(if $(filter 16227560,$(FROM)),CLEAT_COMPAT_SERVER="bin/cleat server" go test -tags upgrade -count=1 ./compat -run 'GrantsAgainstModel|GrantsScreen' -grants.released "$(CURDIR)/bin/cleat-released")
 
 chaos: build ## Inject CYCLES faults into real servers: SUITE=cluster-kill, linearizable-mix and others. Without SUITE, list them.
 	scripts/chaos.sh $(SUITE)
