@@ -54,14 +54,8 @@ type page struct {
 func (p *page) owner() Owner { return Owner{p.Origin.Cluster, p.Origin.Account} }
 
 func (s source) list(ctx context.Context, offset int) (*page, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
-	defer cancel()
 	p := new(page)
-	m, err := s.Conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: s.APIPrefix() + "STREAM.LIST",
-		Header: nats.Header{api.HeaderIdentity: {"true"}}, Data: fmt.Appendf(nil, `{"offset":%d}`, offset)})
-	if err == nil {
-		err = natskv.DecodeReply(m.Data, p)
-	}
+	err := s.API().RequestWithHeader(ctx, "STREAM.LIST", nats.Header{api.HeaderIdentity: {"true"}}, fmt.Appendf(nil, `{"offset":%d}`, offset), p)
 	if err != nil {
 		return nil, fmt.Errorf("list streams: %w", s.Explain(err))
 	}
