@@ -99,8 +99,8 @@ const (
 	backlogAfter = 500 * time.Millisecond
 
 	// The messages that one command expires, so that it delays other writes by no more than tens of milliseconds.
-	expireStep      = 2048
-	expireStepRocks = 512
+	expireStep      = 1024
+	expireStepRocks = 256
 )
 
 // errBacklog ends a round of expiry that has left expired messages.
@@ -246,9 +246,11 @@ func (s *Stream) expireRound(length time.Duration) {
 				left = append(left, read)
 			}
 		}
+		m := s.Machine()
+		unfinished := s.leads() && (backlog || err == nil && m != nil && m.WindowDue(s.LogTime())) // No read waits for the window.
 		e.mu.Lock()
 		e.waiting = append(left, e.waiting...)
-		more := len(e.waiting) > 0 || backlog && s.leads()
+		more := len(e.waiting) > 0 || unfinished
 		e.running = more
 		e.mu.Unlock()
 		switch {

@@ -36,6 +36,8 @@ type retainer struct {
 	a       *apply
 	archive *changelog.Writer
 
+	maintains bool // the log entry has a configuration or an expiry command
+
 	storing string // subject of the message being stored, or ""
 	erasing string // filter of the explicit purge in progress, or ""
 	compact bool   // the purge in progress removes a deleted key, and erases nothing
@@ -62,6 +64,7 @@ func (a *apply) configureRetention() {
 		a.setRetention(new(changelog.Window))
 	}
 	if a.retainer != nil {
+		a.retainer.maintains = true
 		a.retainer.archive.Configure(on, a.set.Links, a.now())
 	}
 }
@@ -211,6 +214,13 @@ func (t *retainer) finish() (*changelog.Window, error) {
 	}
 	archive := t.archive
 	t.archive = nil
+	switch {
+	case !t.a.set.Stepwise:
+	case t.maintains:
+		archive.Pace(stepRemovals)
+	default:
+		archive.Pace(writeStepRemovals)
+	}
 	return archive.Finish(t.a.stamp-int64(t.a.set.retainFor), t.a.set.retainBytes)
 }
 

@@ -19,8 +19,9 @@ const KindExpireSome Kind = 55
 const auxTrim = "trim"
 
 const (
-	stepRemovals     = 1024 // of a step whose command has no limit of its own
-	visitsPerRemoval = 8    // subjects that a step may pass over in place of one removal
+	stepRemovals      = 1024 // of a step whose command has no limit of its own
+	writeStepRemovals = 128  // from a retention window's backlog, in a log entry that has only writes
+	visitsPerRemoval  = 8    // subjects that a step may pass over in place of one removal
 )
 
 // EncodeExpireSome returns the command that removes up to limit expired messages, at most ExpireMax. More may be due if
@@ -33,6 +34,9 @@ func (a *apply) expireSome(body []byte, r *Result) error {
 	limit, n := binary.Uvarint(body)
 	if n <= 0 {
 		return errCommand
+	}
+	if a.retainer != nil {
+		a.retainer.maintains = true
 	}
 	return a.expire(min(limit, ExpireMax), r)
 }
@@ -50,6 +54,17 @@ func (s *Stream) ExpiryBacklog() (expired func(*storage.Message) bool) {
 		at := set.expiresAt(m)
 		return at != 0 && at <= now
 	}
+}
+
+// WindowDue reports whether an expiry command at that log time would take another small step in trimming or erasing
+// retained revisions. Any goroutine may call it.
+func (s *Stream) WindowDue(now int64) bool {
+	set := s.settings.Load()
+	if set == nil || !set.Stepwise || set.Config.Restoring() {
+		return false
+	}
+	at := retentionDeadline(0, s.window.Load(), set)
+	return at != 0 && at <= now
 }
 
 // Skippable reports whether omitting expired messages shows the same values as removing them does. That is not so if a

@@ -82,7 +82,7 @@ func (w *largeWorld) apply(commands ...[]byte) *Result {
 
 func (w *largeWorld) configure() {
 	w.t.Helper()
-	w.apply(EncodeConfigure(&Configure{Config: w.config, Revision: w.s.ConfigRevision() + 1, Stepwise: true}))
+	w.apply(EncodeConfigure(&Configure{Config: w.config, Revision: w.s.ConfigRevision() + 1, Stepwise: true, Retains: true, Links: true}))
 }
 
 func TestLowerHistoryTakesSteps(t *testing.T) {
@@ -100,6 +100,32 @@ func TestLowerHistoryTakesSteps(t *testing.T) {
 	}
 	if _, due := w.s.NextDeadline(); due || w.State().Msgs != largeKeys || w.State().FirstSeq != 2*largeKeys+1 {
 		t.Errorf("more is due: %v; %v", due, w.s)
+	}
+}
+
+func TestShorterWindowTakesSteps(t *testing.T) {
+	w := newLargeWorld(t, 1, "")
+	w.config.Metadata = map[string]string{api.MetadataRetain: "1h"}
+	w.configure()
+	put := AppendPublish(nil, "k.0", nil, nil)
+	w.apply(slices.Repeat([][]byte{put}, 4000)...)
+	size := func() uint64 { return w.s.window.Load().Bytes }
+	each := size() / 4000
+	w.now += time.Minute
+	w.config.Metadata[api.MetadataRetainBytes] = "1000"
+	w.configure()
+	if w.apply(put); size() != each*(4000-stepRemovals-writeStepRemovals) {
+		t.Errorf("%d records are left after an update and a put", size()/each)
+	}
+	before := size()
+	if w.apply(AppendPublish(nil, "k.0", nil, make([]byte, 1000*each)), put); size() > before {
+		t.Errorf("a large value grew the window from %d to %d bytes", before, size())
+	}
+	for w.now += time.Minute; w.s.WindowDue(int64(w.now)); {
+		w.apply(EncodeExpireSome(1))
+	}
+	if size() > 1000 {
+		t.Errorf("%d bytes are left", size())
 	}
 }
 

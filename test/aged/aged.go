@@ -44,7 +44,7 @@ func (b *Bucket) put(prefix string, n int) *nats.Msg {
 }
 
 // Age fills the new bucket. It returns the arguments of the cleat command that limits the window to about Revisions, so
-// that it is full and each further write trims it.
+// that it is full and each further write trims it. After an error, such as from an election, it can be called again.
 func (b *Bucket) Age(js jetstream.JetStream) (edit []string, err error) {
 	deleted := nats.Header{"KV-Operation": {"DEL"}}
 	last, err := write(js, func(yield func(*nats.Msg) bool) {

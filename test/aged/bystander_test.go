@@ -83,8 +83,9 @@ func newRun(b *testing.B, bucket Bucket) *run {
 	r.js = r.connect(0)
 	r.cleat(r.Add()...)
 	began := time.Now()
-	limit, err := r.Age(r.js)
-	r.must(err)
+	var limit []string
+	var err error
+	r.await(func() error { limit, err = r.Age(r.js); return err })
 	r.cleat(limit...)
 	r.aging = time.Since(began)
 	fmt.Printf("%s: %d revisions and %d markers, written in %.0f s\n", r.Engine, r.Revisions, r.Markers, r.aging.Seconds())

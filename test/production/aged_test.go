@@ -41,8 +41,8 @@ func (a *agedClients) age() {
 	for _, engine := range []string{"file", "rocksdb"} {
 		b := &aged.Bucket{Name: "aged-" + engine, Engine: engine, Revisions: *revisions, Markers: *revisions * 3 / 10, QuietKeys: min(2000, *revisions/50)}
 		c.cli(operator, "", b.Add()...)
-		limit, err := b.Age(js)
-		c.must(err)
+		var limit []string
+		c.await("the contents of "+b.Name, func() (err error) { limit, err = b.Age(js); return err })
 		c.cli(operator, "", limit...)
 		a.buckets = append(a.buckets, b)
 	}

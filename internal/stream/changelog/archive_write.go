@@ -25,6 +25,7 @@ type Writer struct {
 	key    []byte // see recordKey
 
 	eraseBudget int
+	spared      uint64 // the part of trimMax that is used only to keep the window from growing; see Pace
 }
 
 // writers holds finished Writers for their buffers. A log entry often has only a few puts, so growing new buffers for
@@ -141,6 +142,11 @@ func (w *Writer) rewrite(rec *Record, done Flags, change func(*Record)) {
 	}
 }
 
+// Pace makes Finish work off at most that many records of a backlog, from a shorter window or an unfinished purge.
+func (w *Writer) Pace(records int) {
+	w.eraseBudget, w.spared = min(w.eraseBudget, records), uint64(trimMax-records)
+}
+
 // Finish completes the changes for one Raft log entry. It continues unfinished purges and drops the oldest records:
 // those removed at or before the time horizon, and any more needed to fit into bytesMax. It stores and returns the new
 // Window, or returns nil if retention is off and no records are left. The Writer must not be used afterwards.
@@ -155,7 +161,7 @@ func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
 	}
 	budget := trimMax + w.tail - w.before.tail
 	for ; budget > 0 && w.head < w.tail && (!w.Recording || w.headTime <= horizon || w.Bytes > bytesMax); budget-- {
-		if !w.dropHead() {
+		if budget <= w.spared && w.Bytes <= max(w.before.Bytes, bytesMax) || !w.dropHead() {
 			break
 		}
 	}
