@@ -137,6 +137,18 @@ func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]C
 			}
 		}
 		writers.Wait()
+	var puts []overwrite
+	for i, change := range changes {
+		if results[i].Err != nil || change.After == nil {
+			continue
+		}
+		prior := natskv.Entry{Key: change.Key}
+		if e, ok := change.Before.(*Entry); ok {
+			prior = e.entry
+		}
+		puts = append(puts, overwrite{prior, c.header()})
+	}
+	c.warnOfLifetimes(ctx, b.bucket, puts)
 	}
 	if i := slices.IndexFunc(results, func(r ChangeResult) bool { return natskv.Unanswered(r.Err) }); i >= 0 {
 		results[i].Err = c.ExplainWrite(ctx, results[i].Err, bucket, changes[i].Key)

@@ -102,7 +102,18 @@ func (w *Writer) write(ctx context.Context, e natskv.Entry, expected *uint64) (u
 	if !kv.ValidKey(e.Key) {
 		return 0, jetstream.ErrInvalidKey
 	}
-	return w.send(ctx, e, expected)
+	if e.Operation != kv.Put {
+		return w.send(ctx, e, expected)
+	}
+	puts := []overwrite{{natskv.Entry{Key: e.Key}, w.client.header()}}
+	if expected == nil || *expected != 0 {
+		w.client.readPriors(ctx, w.bucket, puts)
+	}
+	revision, err := w.send(ctx, e, expected)
+	if err == nil {
+		w.client.warnOfLifetimes(ctx, w.bucket, puts)
+	}
+	return revision, err
 }
 
 // send is write for any key that the server accepts. Like nats.go, it briefly retries a write that reached no stream.
