@@ -98,7 +98,7 @@ var apiHints = map[jetstream.ErrorCode]string{
 	10002: "nothing was written; the account has reached its storage limit: purge keys, shrink a retention window (it keeps deleted values), or raise the limit",
 	10005: "too few servers are available or have the placement tags: cleat cluster status",
 	10008: "the bucket has no leader, and nothing was changed; try again, or check its replicas: cleat kv info BUCKET",
-	10023: "nothing was written; the server's disk is full, or max_file or max_mem is reached: purge keys, shrink a retention window, or add capacity",
+	10023: "nothing was written; the server's disk is full, or max_file, max_mem or its memory limit is reached: purge keys, shrink a retention window, or add capacity",
 	10054: "raise the bucket's value size limit: cleat kv edit BUCKET --max-value-size SIZE",
 	10074: "this server is standalone: add BUCKET without --replicas, or connect to a cluster",
 	10077: "the bucket is full, and even a delete needs room for its marker; raise the limit: cleat kv edit BUCKET --max-bucket-size SIZE",
