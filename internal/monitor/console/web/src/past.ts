@@ -221,13 +221,21 @@ export function batchesOf({ changes }: Rollback): Step[][] {
   return batches;
 }
 
+/** AtomicDisabled means that the bucket needs allow_atomic, as it does before cluster format 12. */
+class AtomicDisabled extends Error {}
+
 /** rollBack commits the transactions of a plan in order and marks their changes as made. It stops at the first that fails. */
 export async function rollBack(b: Bucket, plan: Rollback, progress: (done: number) => void): Promise<void> {
   const { config } = (await openBucket(b.name)).info;
-  if (!config.allow_atomic) await now().jsm.streams.update(b.stream, { allow_atomic: true });
   let done = 0;
   for (const batch of batchesOf(plan)) {
-    await commit(b, batch, config.max_msg_size);
+    try {
+      await commit(b, batch, config.max_msg_size);
+    } catch (error) {
+      if (!(error instanceof AtomicDisabled)) throw error;
+      await now().jsm.streams.update(b.stream, { allow_atomic: true });
+      await commit(b, batch, config.max_msg_size);
+    }
     for (const step of batch) step.done = "made";
     progress((done += batch.length));
   }
@@ -256,6 +264,7 @@ async function commit(b: Bucket, batch: Step[], valueMax: number): Promise<void>
     if (!answered) return nc.publish(b.prefix + step.key, data, { headers: h });
     const reply = await nc.request(b.prefix + step.key, data, { headers: h, timeout: 20_000 });
     const error = reply.data.length ? reply.json<{ error?: { err_code: number; description: string } }>().error : undefined;
+    if (error?.err_code === 10174) throw new AtomicDisabled(error.description);
     if (error?.err_code === 10071 || error?.err_code === 10164) throw new Error("A key changed after the preview, so its transaction changed nothing.");
     if (largest && (error?.err_code === 10054 || error?.err_code === 20032)) throw new Error(`Cannot restore ${largest.key}: ${error.description}.`);
     if (error) throw new Error(error.description);
