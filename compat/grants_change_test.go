@@ -164,3 +164,15 @@ func TestSecurityStreamPurgeNamesItsWriter(t *testing.T) {
 	_, err = st.GetLastMsgForSubject(ctx, "$KV.shop.k")
 	wantErr(t, err, jetstream.ErrMsgNotFound)
 }
+
+func TestSecurityChangedGrantsEndOpenBatch(t *testing.T) {
+	t.Parallel()
+	s := process.New(t, grantedUsers)
+	createStream(t, connectJS(t, s, nats.UserInfo("admin", "pw")), jetstream.StreamConfig{Name: "KV_shop", Subjects: []string{"$KV.shop.>"}, AllowAtomicPublish: true})
+	x := grantsTrial{Context: testContext(t), js: connectJS(t, s, nats.UserInfo("prefix", "pw"))}
+	_, err := x.send("$KV.shop.cart.1", "x", "Nats-Batch-Id", "b", "Nats-Batch-Sequence", "1")
+	must(t, err)
+	reconfigure(t, s, `"cart.>"`, `"cart.2"`)
+	_, err = x.send("$KV.shop.cart.2", "x", "Nats-Batch-Id", "b", "Nats-Batch-Sequence", "2", "Nats-Batch-Commit", "1")
+	wantText(t, err, "incomplete")
+}

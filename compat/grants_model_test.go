@@ -519,7 +519,7 @@ func TestClusterGrantsAgainstModel(t *testing.T) {
 	hub := process.NewWrittenCluster(t, 3, func(i int, s *process.Server, routes []string) string {
 		settings := fmt.Sprintf("kv { exclusive_grants: $EXCLUSIVE\n%s }", map[int]string{0: fmt.Sprintf("http: %q", httpAddress)}[i])
 		if i >= current {
-			s.Command, settings = released, "logtime: $EXCLUSIVE" // A variable must be used.
+			s.Command, settings = released, "debug: $EXCLUSIVE" // A variable must be used.
 		}
 		return fmt.Sprintf(`%v
 			server_name: hub%d, listen: %q, http: %q, jetstream { store_dir: %q, domain: hub }

@@ -90,6 +90,11 @@ func (p *Permissions) Digest() string {
 	return p.digest()
 }
 
+// SameGrants reports whether two sets of permissions have no grants, or permit the same in every bucket.
+func (p *Permissions) SameGrants(other *Permissions) bool {
+	return p.Digest() == other.Digest() && (p.Grants() == nil || p.OpensBuckets() == other.OpensBuckets())
+}
+
 // digest is stored in consumers as part of Rules.Owner, so its encoding must not change.
 func (r *Rules) digest() string {
 	set := func(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }

@@ -48,10 +48,11 @@ func TestRepeatedFieldsKeepDenials(t *testing.T) {
 		"quoted":            {user: `"kv": $COMMON, 'kv' = ` + all, readable: "c keys", places: "main.conf:3, main.conf:3"},
 		"another case":      {user: "KV: $COMMON\nkv: " + all, readable: "c keys", places: "main.conf:3, main.conf:4"},
 		"included":          {user: "include more.conf; kv: " + all, included: "# it's\nkv: [" + denyA + "] # end", readable: "c keys", places: "more.conf:2, main.conf:3"},
+		"a local variable":  {user: "DENY: " + denyA + ", kv: $DENY, kv: " + all, readable: "c keys", places: "main.conf:3, main.conf:3"},
 		"a comment":         {user: "# kv: $COMMON\nkv: " + all, readable: "a c keys"},
 		"overridden allow":  {user: "kv: {bucket: b, allow: read, deny: write}, kv: {bucket: b, keys: c, allow: read}", readable: "c", places: "main.conf:3, main.conf:3"},
 		"allowed keys":      {user: "kv: {bucket: b, keys: a\nkeys: c, allow: read}", readable: "c", places: "main.conf:3, main.conf:4"},
-		"denied keys":       {user: "kv: [{bucket: b, keys: $keys, keys: keys, deny: read}, " + all + "]", readable: "c", places: "main.conf:3, main.conf:3"},
+		"denied keys":       {user: "kv: [{bucket: b, keys: keys, keys: a, deny: read}, " + all + "]", readable: "c", places: "main.conf:3, main.conf:3"},
 		"deny":              {user: "kv: [{bucket: b, keys: a, deny: read, deny: write}, " + all + "]", readable: "c keys", places: "main.conf:3, main.conf:3"},
 		"bucket":            {user: "kv: [{bucket: b, bucket: x, keys: a, deny: read}, " + all + "]", readable: "c keys", places: "main.conf:3, main.conf:3"},
 		"at both levels":    {user: "kv: {bucket: b, keys: a, keys: c, deny: read}, kv: " + all, readable: "keys", places: "main.conf:3, main.conf:3"},
@@ -59,7 +60,7 @@ func TestRepeatedFieldsKeepDenials(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
-			main := "keys: a, COMMON: [{bucket: b, keys: $keys, deny: read}]\nauthorization { users: [{user: other, kv: $COMMON}\n{user: u, password: \"it's { #\", " + c.user + "\n}] }"
+			main := "COMMON: [{bucket: b, keys: a, deny: read}]\nauthorization { users: [{user: other, kv: $COMMON}\n{user: u, password: \"it's { #\", " + c.user + "\n}] }"
 			for file, text := range map[string]string{"main.conf": main, "more.conf": c.included} {
 				if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 					t.Fatal(err)

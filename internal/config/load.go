@@ -67,7 +67,7 @@ func Load(f *Flags) (*Config, error) {
 			return nil, err
 		}
 		l.cfg.File, l.cfg.Digest, l.cfg.Warnings = f.ConfigFile, digest, repeatedKV(files)
-		l.repeatsUnknown = recoverOverridden(root, files) != nil
+		l.repeatsUnknown = !recoverOverridden(root, files)
 		l.root(root)
 	} else {
 		l.cfg.JetStream.Enabled = !f.AsNATS

@@ -37,17 +37,25 @@ type numbered struct {
 	text   strings.Builder
 	depth  int     // of braces
 	places []place // by serial number
+
+	variables []string // the names that are referred to
+	spared    []string // the names that get no number
 }
 
-// recoverOverridden fills in value.overridden for the fields of grants below root, which was parsed from files.
-func recoverOverridden(root value, files []source) error {
-	n := numbered{files: files}
-	n.expand(files[0], 0)
-	all, err := conf.ParseWithChecks(n.text.String())
-	if err == nil {
-		attachOverridden(root.raw, n.restore(all))
+// recoverOverridden fills in value.overridden for the fields of grants below root, which was parsed from files. It
+// reports whether it has found them all.
+func recoverOverridden(root value, files []source) (complete bool) {
+	var variables []string
+	for range 2 { // Numbering a variable's definition breaks its references, so the second attempt spares those names.
+		n := numbered{files: files, spared: variables}
+		n.expand(files[0], 0)
+		if all, err := conf.ParseWithChecks(n.text.String()); err == nil {
+			attachOverridden(root.raw, n.restore(all))
+			return !slices.ContainsFunc(variables, func(name string) bool { return slices.Contains(grantFields, name) })
+		}
+		variables = n.variables
 	}
-	return err
+	return false
 }
 
 func (n *numbered) expand(f source, nesting int) {
@@ -67,6 +75,9 @@ func (n *numbered) expand(f source, nesting int) {
 			n.depth++
 		case token == "}":
 			n.depth--
+		case token[0] == '$':
+			n.variables = append(n.variables, token[1:])
+		case slices.Contains(n.spared, name):
 		case n.depth > 0 && slices.Contains(grantFields, strings.ToLower(name)): // At the top, the name may be a variable's.
 			token = strings.Replace(token, name, name+serialMark+strconv.Itoa(len(n.places)), 1)
 			n.places = append(n.places, place{file: f.path, line: line})

@@ -19,14 +19,11 @@ func Warnings(c *config.Config) []string {
 	all := slices.Concat(c.Warnings, c.CertificateWarnings(time.Now()))
 	for _, u := range c.AllUsers() {
 		if entries := authz.EntriesBeyondGrants(userRules(u)); len(entries) > 0 && !c.ExclusiveGrants {
-			all = append(all, beyondGrants(cmp.Or(u.Name, u.NKey), entries))
+			all = append(all, fmt.Sprintf("user %q may publish to %q, which opens buckets beyond its grants; "+
+				"narrow that permission, or set kv { exclusive_grants: true }", cmp.Or(u.Name, u.NKey), entries))
 		}
 	}
 	return all
-}
-
-func beyondGrants(user string, entries []string) string {
-	return fmt.Sprintf("user %q may publish to %q, which opens buckets beyond its grants; narrow that permission, or set kv { exclusive_grants: true }", user, entries)
 }
 
 func (n *node) lookUpUser(account, user string) (p *auth.Permissions, gone bool) {
@@ -54,13 +51,11 @@ type reviewedUser struct {
 // login implements broker.Broker.Granted.
 func (g *grantReviews) login(a *broker.Account, id broker.Identity) {
 	p := id.Permissions
-	u, digest := reviewedUser{a, cmp.Or(p.Rules().Owner, id.User)}, p.Digest()
+	u := reviewedUser{a, cmp.Or(p.Rules().Owner, id.User)}
 	g.mu.Lock()
 	known := g.known[u]
 	g.mu.Unlock()
-	if !slices.ContainsFunc(known[:], func(old *auth.Permissions) bool {
-		return old.Digest() == digest && old.OpensBuckets() == p.OpensBuckets()
-	}) {
+	if !slices.ContainsFunc(known[:], p.SameGrants) {
 		g.add(u, p)
 	}
 }
@@ -126,14 +121,20 @@ func (n *node) reviewConfiguredUsers() {
 }
 
 func (n *node) runReviews() {
-	all := n.reviews.take()
+	all, c := n.reviews.take(), n.cfg.Load()
 	for _, r := range all {
-		r.Domain = n.cfg.Load().JetStream.Domain
+		r.Domain = c.JetStream.Domain
+		remote := len(c.LeafNodes.Remotes) > 0 || c.LeafNodes.Port != 0 || r.Account.ImportsAny(">", auth.Governed)
+		if remote && r.Before != nil && !r.Now.SameGrants(r.Before) {
+			n.log.Warn("A user's grants have changed; if it uses buckets of another domain or account, restart its watchers and check its mirrors and consumers there",
+				"account", r.Account.Name(), "user", r.User)
+		}
 		if configured, _ := n.lookUpUser(r.Account.Name(), r.User); configured != nil {
 			continue // See Warnings.
 		}
 		if entries := authz.EntriesBeyondGrants(r.Now.Rules()); len(entries) > 0 {
-			n.log.Warn(beyondGrants(r.User, entries))
+			n.log.Warn("A user's publish permissions open buckets beyond its grants; narrow them, or set kv { exclusive_grants: true }",
+				"account", r.Account.Name(), "user", r.User, "entries", entries)
 		}
 	}
 	if len(all) > 0 && n.streams != nil {

@@ -240,7 +240,7 @@ func (c *Sender) MayRead(o *api.StreamSource, filter string) bool {
 	// server publish to any subject, or read another user's consumer.
 	_, _, isAPI := cutAPI(o.API() + ".")
 	keys := c.keys(grant.Read, bucket)
-	return isAPI && o.Consumer == nil && keys.Covers(filter) && c.route().listedRead(o, filter) ||
+	return o.Consumer == nil && keys.Covers(filter) && (isAPI && c.route().listedRead(o, filter) || c.rights.HasAllowList() && c.listedRead(o, filter)) ||
 		c.rights.OpensBuckets() && c.listedRead(o, filter) && !keys.Denies(filter) && (o.Consumer == nil || len(keys.Deny) == 0)
 }
 

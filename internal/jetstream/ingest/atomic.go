@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
@@ -52,7 +53,8 @@ type atomicBatch struct {
 	held    int64 // bytes taken from the account's BatchBytes
 	idle    *time.Timer
 	joining joined
-	bare    bool // some member was sent in parts
+	bare    bool              // some member was sent in parts
+	rights  *auth.Permissions // of the sender of the first message
 
 	txn     bool // see Handler.transacts
 	checks  batchBody
@@ -136,7 +138,7 @@ func (b *atomicBatches) add(m *broker.Msg, h *stream.Header, id string, why *api
 		return nil, one.failed, false
 	}
 	isCheck := one.txn && string(h.ExpectedStream) == api.CheckOnly
-	if refused = cmp.Or(one.admit(m, at, commit, isCheck), b.h.opts.CheckLevel(m)); refused == nil && commit != "eob" {
+	if refused = cmp.Or(one.checkGrants(m, at), one.admit(m, at, commit, isCheck), b.h.opts.CheckLevel(m)); refused == nil && commit != "eob" {
 		if refused = why; refused == nil && isCheck {
 			refused = b.addCheck(one, m, h, at)
 		} else if refused == nil {
@@ -239,6 +241,20 @@ func (b *atomicBatch) admit(m *broker.Msg, at position, commit string, isCheck b
 		return api.ErrAtomicIncomplete
 	case b.members >= batchMembersMax && commit != "eob" && !isCheck, size > batchBodyMax:
 		return api.ErrAtomicTooLarge.With(batchMembersMax)
+	}
+	return nil
+}
+
+// checkGrants returns an error if the sender's grants have changed since the batch began, because its buffered messages
+// were authorized under the earlier ones.
+func (b *atomicBatch) checkGrants(m *broker.Msg, at position) *api.Error {
+	if m.Client == nil {
+		return nil
+	}
+	if now := m.Client.Permissions(); at.member == 1 && at.offset == 0 {
+		b.rights = now
+	} else if !now.SameGrants(b.rights) {
+		return api.ErrAtomicIncomplete
 	}
 	return nil
 }
