@@ -53,13 +53,18 @@ func buildPrograms(t *testing.T) string {
 		}
 	}
 	hello := fromManual(t, "(?s)```js hello\\.mjs\n(.*?)```")
-	write("hello.mjs", hello)
 	// The manual has no JavaScript watcher, so this one takes the connection of hello.mjs.
 	const watch = `for await (const e of await (await new Kvm(nc).open("fleet")).watch({ key: "web.>" })) console.log(e.string());`
 	connect, _, _ := strings.Cut(hello, "const kv")
 	imports, _, _ := strings.Cut(hello, "const ")
 	write("watch.mjs", connect+watch)
 	write("default.mjs", imports+`const nc = await connect({ servers: process.env.NATS_URL.split(",") });`+watch)
+	// The statements of hello.mjs repeat in one process, so that the time to start Node.js is not measured.
+	body := strings.Replace(strings.TrimPrefix(hello, imports), "const nc", "nc", 1)
+	write("hello.mjs", imports+`for (let nc; ; await new Promise((resume) => setTimeout(resume, 1000))) {
+		const began = Date.now();
+		try { `+body+` console.log("began", began); } catch { await nc?.close(); }
+	}`)
 	write("systemctl", "#!/bin/sh\ncat web.json\n")
 	root, err := process.Root()
 	must(t, err)
@@ -82,7 +87,13 @@ func (s *site) startClients() {
 	s.startTransfers()
 
 	// One-shot programs run again until they succeed.
-	for name, line := range map[string]string{"hello.go": "hello", "hello.mjs": "node " + s.programs + "/hello.mjs", "kv put": "cleat kv put fleet other 1"} {
+	s.start("hello.mjs", "node "+s.programs+"/hello.mjs", func(output string, c *change) bool {
+		var began int64
+		_, err := fmt.Sscanf(output[max(0, strings.LastIndex(output, "began")):], "began %d", &began)
+		return err == nil && began > c.at.UnixMilli()
+	})
+	s.connections--
+	for name, line := range map[string]string{"hello.go": "hello", "kv put": "cleat kv put fleet other 1"} {
 		s.probes[name] = func(*change) bool { return s.command(line).Run() == nil }
 	}
 }
