@@ -15,7 +15,7 @@ func TestExpiryForAReadOutlivesTheLeader(t *testing.T) {
 	const key = "$KV.b.k"
 	for name, read := range map[string]func(*Stream, func(error)){
 		"key":    func(s *Stream, done func(error)) { s.ExpireKey(key, done) },
-		"stream": func(s *Stream, done func(error)) { s.expire(done) },
+		"stream": func(s *Stream, done func(error)) { s.expire(expiryRead{done: done}) },
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			c, epoch := prepareTrio(t, 3), time.Now()
