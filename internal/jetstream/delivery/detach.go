@@ -172,4 +172,5 @@ func (c *Consumer) unobserve() {
 	c.source.Unobserve(c)
 	c.backlog.release()
 	c.backlog = backlog{}
+	c.detached.Store(false)
 }
