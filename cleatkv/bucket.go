@@ -20,6 +20,9 @@
 // Any number of buckets, locks and views can share a connection. The package sets no handlers, and forces a reconnect
 // only with [SwitchServers]. Domains, API prefixes and timeouts are those of the [jetstream.JetStream]. All types but
 // [Tx] are safe for concurrent use.
+//
+// The guarantees are those of a cleat server. On nats-server, reads can be stale, a view can show a part of a
+// transaction, and leases and the past are unsupported.
 package cleatkv
 
 import (

@@ -119,8 +119,9 @@ func collect[T any](seq iter.Seq2[T, error]) (all []T, _ error) {
 
 // link is a dialer with faults.
 type link struct {
-	down atomic.Bool  // dialing fails
-	deaf sync.RWMutex // while it is locked, nothing is received
+	down  atomic.Bool  // dialing fails
+	sever atomic.Bool  // the next write is lost, and ends the connection
+	deaf  sync.RWMutex // while it is locked, nothing is received
 }
 
 func (l *link) Dial(network, address string) (net.Conn, error) {
@@ -141,4 +142,11 @@ func (c linkConn) Read(b []byte) (int, error) {
 	c.link.deaf.RLock()
 	defer c.link.deaf.RUnlock()
 	return n, err
+}
+
+func (c linkConn) Write(b []byte) (int, error) {
+	if c.link.sever.Swap(false) {
+		return len(b), c.Close()
+	}
+	return c.Conn.Write(b)
 }

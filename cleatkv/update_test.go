@@ -1,6 +1,7 @@
 package cleatkv_test
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/cleatkv"
@@ -138,4 +140,13 @@ func TestUpdateInADomainAndOnAMirror(t *testing.T) {
 	r.until("the mirror has both keys", func() bool { return view.Snapshot().Len() == 2 })
 	r.is(errorOf(mirror.Lock(r.ctx, "lock")), nil)
 	r.is(errorOf(mirror.Register(r.ctx, "member", nil)), nil)
+}
+
+func TestLostRequestDoesNotWaitForItsTimeout(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	r.link.sever.Store(true)
+	err := r.b.Update(r.ctx, putting("k"))
+	if r.is(err, cleatkv.ErrUnknownOutcome); !errors.Is(err, nats.ErrDisconnected) {
+		t.Error(err)
+	}
 }

@@ -93,7 +93,7 @@ func (a API) send(ctx context.Context, subject string, body any, exchange func(c
 }
 
 func (a API) exchange(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
-	return a.conn.RequestWithContext(ctx, a.Prefix()+subject, body)
+	return a.conn.requestQuick(ctx, &nats.Msg{Subject: a.Prefix() + subject, Data: body})
 }
 
 // DecodeReply decodes an API reply, or returns the error that it carries.

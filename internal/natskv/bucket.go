@@ -115,7 +115,7 @@ func (b *Bucket) message(e *Entry, expected *uint64) *nats.Msg {
 func (b *Bucket) publish(ctx context.Context, m *nats.Msg) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.js.Timeout())
 	defer cancel()
-	reply, err := b.js.conn.RequestMsgWithContext(ctx, m)
+	reply, err := b.js.conn.requestQuick(ctx, m)
 	if err != nil {
 		return 0, err
 	}
@@ -130,5 +130,6 @@ func (b *Bucket) publish(ctx context.Context, m *nats.Msg) (uint64, error) {
 	case err != nil || ack.Revision == 0 && ack.Batch == "": // Checks can hold in an empty bucket.
 		return 0, fmt.Errorf("the reply to a write is not an acknowledgement: %.80q", reply.Data)
 	}
+	b.js.conn.committed.Store(new(time.Now()))
 	return ack.Revision, nil
 }

@@ -26,7 +26,11 @@ func (d *denial) Error() string { return d.violation.Error() }
 func (d *denial) Unwrap() []error { return []error{ErrDenied, d.violation, context.DeadlineExceeded} }
 
 // The pause between two checks of the connection's last error doubles from pollMin to pollMax.
-const pollMin, pollMax = 2 * time.Millisecond, 100 * time.Millisecond
+const pollMin, pollMax = 25 * time.Millisecond, 250 * time.Millisecond
+
+// replyGrace is how long a quick request still waits after a reconnect. Its reply may come through the new server, but
+// is usually lost.
+const replyGrace = time.Second
 
 // SharedInbox stands for the subscription on which nats.go receives the replies to all Request calls.
 const SharedInbox = ""
@@ -43,8 +47,9 @@ type Conn struct {
 	Movable bool // Failover may reconnect it
 
 	apiPrefix string
-	served    atomic.Bool // a request has had a result other than an outage; see reroute
-	cutOff    atomic.Bool // the last API reply came from a server without the majority
+	committed atomic.Pointer[time.Time] // when a leader last confirmed a write or a lease request
+	served    atomic.Bool               // a request has had a result other than an outage; see reroute
+	cutOff    atomic.Bool               // the last API reply came from a server without the majority
 
 	mu struct {
 		sync.Mutex
@@ -77,6 +82,17 @@ func (c *Conn) RequestMsgWithContext(ctx context.Context, m *nats.Msg) (*nats.Ms
 	return c.Conn.RequestMsgWithContext(ctx, m)
 }
 
+// requestQuick is RequestMsgWithContext for a request that the server answers at once. It fails with
+// nats.ErrDisconnected soon after a reconnect, where nats.go would wait for the timeout.
+func (c *Conn) requestQuick(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
+	w := c.await(ctx, SharedInbox, []string{m.Subject})
+	defer w.end()
+	if c.IsConnected() && c.Stats().Reconnects == w.reconnects { // Otherwise it goes to the next server.
+		w.quick.Store(true)
+	}
+	return c.Conn.RequestMsgWithContext(w, m)
+}
+
 // Request is RequestWithContext with a timeout.
 func (c *Conn) Request(subject string, data []byte, timeout time.Duration) (*nats.Msg, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -88,10 +104,10 @@ func (c *Conn) await(ctx context.Context, inbox string, patterns []string) *wait
 	w := &wait{conn: c, parent: ctx, inbox: inbox, patterns: patterns, earlier: c.LastError(), pause: pollMin}
 	w.Context, w.cancel = context.WithCancelCause(ctx)
 	c.Deny(w.earlier) // The new request may overwrite it before the other waits poll.
-	reconnects := c.Stats().Reconnects
+	w.reconnects = c.Stats().Reconnects
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if inbox == SharedInbox && c.mu.sharedDenied != nil && c.mu.reconnects == reconnects {
+	if inbox == SharedInbox && c.mu.sharedDenied != nil && c.mu.reconnects == w.reconnects {
 		w.cancel(c.mu.sharedDenied)
 	}
 	if c.mu.waits == nil {
@@ -162,11 +178,17 @@ type wait struct {
 	conn     *Conn
 	earlier  error // the connection's last error before the request, which cannot be its answer
 
+	reconnects uint64      // of the connection, before the request
+	quick      atomic.Bool // see requestQuick
+
 	timer *time.Timer // guarded by conn.mu, like pause
 	pause time.Duration
 }
 
 func (w *wait) poll() {
+	if w.conn.Stats().Reconnects != w.reconnects && w.quick.Swap(false) {
+		time.AfterFunc(replyGrace, func() { w.cancel(nats.ErrDisconnected) })
+	}
 	w.conn.Deny(w.conn.LastError())
 	w.conn.mu.Lock()
 	defer w.conn.mu.Unlock()
@@ -193,10 +215,10 @@ func (w *wait) end() {
 	delete(w.conn.mu.waits, w)
 }
 
-// Err returns the denial, if there was one. context.Canceled would read as an interrupt by the user.
+// Err returns the denial or the disconnect that ended the wait. context.Canceled would read as an interrupt by the user.
 func (w *wait) Err() error {
 	err := w.Context.Err()
-	if cause := context.Cause(w.Context); err != nil && errors.Is(cause, ErrDenied) {
+	if cause := context.Cause(w.Context); err != nil && (errors.Is(cause, ErrDenied) || cause == nats.ErrDisconnected) {
 		return cause
 	}
 	return err

@@ -68,7 +68,7 @@ func (grantingServer) InProcessConn() (net.Conn, error) {
 				go fmt.Fprintf(server, "-ERR 'Permissions Violation for Publish to %q'\r\n", words[1])
 			case words[0] == "PUB":
 				reply := fmt.Sprintf("MSG %s %s 2\r\n{}\r\n", words[2], sid)
-				time.AfterFunc(10*pollMin, func() { fmt.Fprint(server, reply) })
+				time.AfterFunc(4*pollMin, func() { fmt.Fprint(server, reply) })
 			}
 		}
 	}()

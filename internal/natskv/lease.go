@@ -24,7 +24,11 @@ func (a API) leaseRequest(ctx context.Context, verb, bucket, id string, request,
 	if id != "" {
 		subject += "." + id
 	}
-	return a.Extension(ctx, subject, kv.StreamName(bucket), request, reply)
+	err := a.Extension(ctx, subject, kv.StreamName(bucket), request, reply)
+	if err == nil {
+		a.conn.committed.Store(new(time.Now()))
+	}
+	return err
 }
 
 // GrantLease creates a lease.

@@ -38,11 +38,14 @@ func (c *Conn) Failover(err error, persistent bool) bool {
 
 // Attempt returns Conn.Failover for the error of a request that is about to be sent. The function reports whether the
 // connection has moved. It does not blame a new server for the failure of the previous one, so that many users of one
-// connection cause a single reconnect.
+// connection cause a single reconnect. Nor does it leave a server that has just served another request: that server is
+// only slow, and restarting every watch would add to the load.
 func (a API) Attempt() (failover func(err error, persistent bool) bool) {
-	before := a.conn.Stats().Reconnects
+	began, before := time.Now(), a.conn.Stats().Reconnects
 	return func(err error, persistent bool) bool {
-		return a.conn.Stats().Reconnects != before || a.conn.Failover(err, persistent)
+		last := a.conn.committed.Load()
+		slow := !Answered(err) && last != nil && last.After(began) && time.Since(*last) < 2*pingTimeout
+		return a.conn.Stats().Reconnects != before || !slow && a.conn.Failover(err, persistent)
 	}
 }
 

@@ -46,7 +46,8 @@ func (s *Snapshot) apply(e *Entry) {
 
 // FollowView keeps a copy of the keys that match a filter, until ctx is done or the connection is closed for good. fn
 // receives a snapshot whenever the copy is found to be current, and an error whenever it is not. As long as the keys do
-// not change, it receives the same *Snapshot. No snapshot has a part of a transaction.
+// not change, it receives the same *Snapshot. No snapshot has a part of a transaction, except on nats-server,
+// whose initial values are not from one moment.
 //
 // The copy never resumes after an interruption. It reloads, which is right whatever has happened to the bucket.
 func (b *Bucket) FollowView(ctx context.Context, filter string, fn func(*Snapshot, error)) {
@@ -174,7 +175,7 @@ func (v *view) complete(ctx context.Context, w *Watcher) (bool, error) {
 		Skips uint64 `json:"num_skips"`
 	}
 	err := v.bucket.js.Request(ctx, "CONSUMER.INFO."+v.bucket.Info.Config.Name+"."+w.consumer, nil, &info)
-	if v.blind = Refused(err) && Classify(err) != ClassNotFound || Unanswered(err); v.blind {
+	if v.blind = Denied(err); Rejected(err) {
 		return false, nil
 	}
 	return err == nil && info.Skips == 0, err
