@@ -35,8 +35,9 @@ cluster-replace   | -run TestChaosRollingReplacement -replacements $cycles -buck
 cluster-workers   | -run TestChaosWorkers -kills $cycles                                    | faults while workers share a durable consumer
 backup            | -tags backup -run TestBackup                                            | followers, servers and S3 fail, then all data is destroyed and restored; needs SeaweedFS
 markers           | -tags markers -run TestMarkersStayLevel                                 | keys are created and deleted for 20 minutes; memory, disk and listings must stay level
-locks             | -tags leases -run TestLocks                                             | eight cleat lock contenders for five minutes; holders are killed and paused, leaders are killed
-locks-mixed       | -tags leases -run TestLocks -released $PWD/bin/cleat-released           | the same with kills only, and half of the contenders from the release that make upgrade built
+locks             | -race -tags leases -run TestLocks                                       | cleat lock and cleatkv contend for five minutes; holders are killed and paused, leaders are killed
+locks-mixed       | -race -tags leases -run TestLocks -released $PWD/bin/cleat-released     | the same with kills only, and half of the contenders from the release that make upgrade built
+transfers         | -tags leases -run TestTransfers                                         | cleatkv transactions and views balance while each server is killed, frozen and cut off
 cut-off           | -tags leases -run TestCutOff                                            | Go and JavaScript watchers and members on a server that is isolated; then all servers stop
 failover          | -tags leases -run TestFailover -parallel 6                              | the manual's programs while servers are killed, frozen, cut off, or have no quorum; needs HAProxy
 discovery         | -tags leases -run TestDiscovery                                         | Go, JavaScript and Python members are killed, after a rolling restart; needs nats-py

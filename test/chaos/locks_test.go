@@ -80,8 +80,9 @@ func signalAll(pids []int, sig syscall.Signal) {
 	}
 }
 
-// TestLocks has eight processes of cleat lock contend while holders are killed and paused, and leaders are killed. Two
-// critical sections may overlap only if the older token is refused, and never if no holder is paused.
+// TestLocks has eight processes of cleat lock contend with package cleatkv while holders are killed and paused,
+// and leaders are killed. Two critical sections may overlap only if the older token is refused, and never if no
+// holder is paused.
 func TestLocks(t *testing.T) {
 	command, err := process.Command()
 	must(t, err)
@@ -121,6 +122,8 @@ func TestLocks(t *testing.T) {
 			}
 		})
 	}
+
+	contendInProcess(ctx, t, &contenders, f.servers, journal)
 
 	faults := map[string]int{}
 	for ctx.Err() == nil {
