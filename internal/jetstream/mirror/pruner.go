@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -231,7 +232,11 @@ func (p *pruner) remove(target *stream.Stream, stale []staleKey) error {
 		}
 		outcomes := make(chan error, len(keys))
 		for _, k := range keys {
-			purge := stream.EncodePurge(&stream.Purge{Filter: k.subject, Seq: k.seq + 1})
+			key := &stream.Purge{Filter: k.subject, Seq: k.seq + 1}
+			purge := stream.EncodePurge(key)
+			if p.c.to.svc.cluster.Understands(meta.FormatCompaction) { // The key may change before the purge is applied.
+				purge = stream.EncodeKeyPurge(key, purge)
+			}
 			p.c.to.stream.Propose(purge, cluster.WaiterFunc(func(result any, err error) {
 				if r, ok := result.(*stream.Result); err == nil && ok && r.Err != nil {
 					err = r.Err
