@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +17,10 @@ const (
 	// A bucket is compacted compactPasses times per api.MetadataCompactAfter, and at least every compactEveryMax.
 	compactPasses   = 20
 	compactEveryMax = time.Minute
+
+	// A round of a compaction has one more batch for each writesPerBatch revisions that were stored during the last.
+	writesPerBatch    = 200
+	compactBatchesMax = 16
 
 	// markerPause leaves time for clients between two steps of a compaction or of indexing.
 	markerPause = time.Millisecond
@@ -73,19 +79,42 @@ func (s *Stream) compactMarkers(now time.Time) {
 		defer env{s.c}.TurnEnd()
 		// After a failure, the next pass starts over.
 		pass := stream.Compaction{Mode: stream.CompactBySetting, Left: api.RevisionRange{From: 1, To: m.State().LastSeq}}
-		for !pass.Done() && s.leads() && loop.Sleep(s.c.Ctx, markerPause) {
-			var command []byte
-			if s.markerStep(func(m *stream.Stream) (err error) { command, err = pass.Next(m, s.LogTime()); return err }) != nil {
+		for last := pass.Left.To; !pass.Done() && s.leads() && loop.Sleep(s.c.Ctx, markerPause); {
+			// One batch per round trip would fall behind writers that pipeline, so a round grows with their writes.
+			written := m.State().LastSeq - last
+			if last += written; !s.compactRound(&pass, int(min(1+written/writesPerBatch, compactBatchesMax))) {
 				return
 			}
-			if command == nil {
-				continue
-			}
-			r, err := s.commit(command)
-			if err != nil || r.Err != nil {
-				return
-			}
-			pass.Applied(r)
 		}
 	})
+}
+
+// compactRound commits up to n batches of a pass concurrently, and reports whether all succeeded.
+func (s *Stream) compactRound(pass *stream.Compaction, n int) bool {
+	var commands [][]byte
+	if s.markerStep(func(m *stream.Stream) error {
+		for ; n > 0 && !pass.Done(); n-- {
+			if command, err := pass.Next(m, s.LogTime()); err != nil {
+				return err
+			} else if command != nil {
+				commands = append(commands, command)
+			}
+		}
+		return nil
+	}) != nil {
+		return false
+	}
+	results := make([]*stream.Result, len(commands))
+	var commits sync.WaitGroup
+	for i, command := range commands {
+		commits.Go(func() { results[i], _ = s.commit(command) }) // A failure has no result.
+	}
+	commits.Wait()
+	for _, r := range slices.Backward(results) { // The first unfinished batch decides where the pass continues.
+		if r == nil || r.Err != nil {
+			return false
+		}
+		pass.Applied(r)
+	}
+	return true
 }

@@ -69,21 +69,21 @@ func TestMarkersStayLevel(t *testing.T) {
 				rss, _ := process.RSS(server.Pid())
 				stored, memory, disk = append(stored, float64(status.Values())), append(memory, float64(rss>>20)), append(disk, mibBelow(server.Dir))
 			}
-			checkLevel(t, "stored revisions", stored, 0)
-			checkLevel(t, "memory, MiB", memory, 8)
-			checkLevel(t, "disk, MiB", disk, 16)
-			checkLevel(t, "CPU of a listing, ms", listing, 15)
+			checkLevel(t, "stored revisions", stored, 1.15)
+			checkLevel(t, "memory, MiB", memory, 1.25)
+			checkLevel(t, "disk, MiB", disk, 1.5) // Log segments come and go.
+			checkLevel(t, "CPU of a listing, ms", listing, 1.5)
 		})
 	}
 }
 
 // checkLevel compares the medians of the last and the second quarter. Without compaction, their ratio would be 7 to 3.
-func checkLevel(t *testing.T, what string, samples []float64, slack float64) {
+func checkLevel(t *testing.T, what string, samples []float64, ratioMax float64) {
 	var medians []float64
 	for quarter := range slices.Chunk(samples, len(samples)/4) {
 		medians = append(medians, slices.Sorted(slices.Values(quarter))[len(quarter)/2])
 	}
-	if t.Logf("%s, by quarter: %.0f", what, medians); medians[3] > 1.15*medians[1]+slack {
+	if t.Logf("%s, by quarter: %.0f", what, medians); medians[3] > ratioMax*medians[1] {
 		t.Errorf("%s keeps growing: %.0f", what, samples)
 	}
 }
