@@ -13,6 +13,7 @@ suites="
 all               | -tags invariants                                                        | every suite that needs no root, with a few faults each
 production        |                                                                         | all features together, from an upgrade of 0.4 to the loss of the cluster; COUNT runs
 bystander         |                                                                         | the slowest put during maintenance of an aged bucket, for each number in REVISIONS
+history           |                                                                         | every way to start a new history, with watchers, mirrors, backups and locks
 kill              | -run TestChaosKill -cycles $cycles                                      | kill -9 of a single server
 powercut          | -tags faults -run TestPowerCut -cuts $cycles                            | root: simulated power cuts on a real file system
 syncfail          | -tags faults -run TestSyncFailure                                       | root: an fsync fails, followed by a power cut
@@ -55,6 +56,9 @@ if [ "${1:-}" = bystander ]; then
     CLEAT_COMPAT_SERVER="bin/cleat server" go test -bench "Bystander/${ENGINE:-}" -benchtime 1x -timeout 120m ./test/aged -revisions "$revisions" || status=1
   done
   exit $status
+fi
+if [ "${1:-}" = history ]; then
+  CLEAT_COMPAT_SERVER="bin/cleat server" exec go test -v -count=1 -timeout 60m ./test/history
 fi
 while IFS= read -r line; do
   read -r name _ <<<"$line"
