@@ -89,6 +89,7 @@ const policy = `
 	# Tools.
 	natskv < natskv/lock < cli/kvclient;
 	natskv/lock, cli, sys/child < cli/job < cmd/cleat;
+	sys/durable < cluster/losses < cluster/host, cli/inspect;
 	wal, stream, ENGINES < cli/inspect;
 	natskv, config < cli;
 	cli, deploy < cli/setup < cmd/cleat;

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 func (k *kvCommand) backupCommand() *cobra.Command {
@@ -72,6 +73,9 @@ New writes reuse the revisions that were issued after the backup, and so their f
 			return err
 		}
 		note("warning: revisions and fencing tokens issued after this backup will be issued again; cleat backup restore avoids that")
+		if b, err := natskv.Open(ctx, r.JS, bucket); err == nil && len(b.Info.Config.Sources) > 0 && b.History.Parent == "" {
+			note("warning: the positions of the bucket's sources were not restored, so they may copy old values over its newer ones")
+		}
 		kv, err := r.JS.KeyValue(ctx, bucket)
 		if err != nil {
 			return afterChange(kvclient.Explain(err, bucket, ""), bucket, "restored")

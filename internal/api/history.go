@@ -135,6 +135,9 @@ type OriginState struct {
 	Created time.Time `json:"created"`
 	LastSeq uint64    `json:"last_seq"`
 	Copy    bool      `json:"copy,omitempty"` // it is a mirror or is being migrated, so it may be behind without a loss
+
+	// KeptFrom, if not 0, is the revision from which each one is either stored or has a stored successor.
+	KeptFrom uint64 `json:"kept_from,omitempty"`
 }
 
 // MirrorDiverged is part of the error of a mirror that has stopped, because it holds writes that its origin has lost.

@@ -201,7 +201,7 @@ var suggestion = regexp.MustCompile("(?m)(^ *|: |[`\"(]|\\b[Rr]un )((?:cleat (?:
 
 // offlineCommand matches suggested commands that need no connection flags, because they do not connect to a server or
 // already name one.
-var offlineCommand = regexp.MustCompile(`^(cleat cluster (recover|resolve)|nats (tool|server run))| --(help|server|context|no-context)\b`)
+var offlineCommand = regexp.MustCompile(`^(cleat cluster (recover|resolve|new-history)|nats (tool|server run))| --(help|server|context|no-context)\b`)
 
 // Suggest appends the connection flags to every cleat or nats command that text suggests. It is applied to all errors
 // and hints (by Report) and to all format strings (by Printer).

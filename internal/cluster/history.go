@@ -42,6 +42,22 @@ func (s *Stream) branchWith(a *meta.Stream, m *stream.Stream, member uint64) *st
 	return nil
 }
 
+// adoptLeases continues to recreate the leases of a promoted mirror, if this server leads it. It does not block.
+func (s *Stream) adoptLeases() {
+	m := s.Machine()
+	if m == nil || !m.AdoptsLeases() || !s.leads() || s.c.Ctx.Err() != nil || !s.adopting.CompareAndSwap(false, true) {
+		return
+	}
+	s.c.Go(func() {
+		defer s.adopting.Store(false)
+		for m.AdoptsLeases() && s.leads() {
+			if _, err := s.commit([]byte{byte(stream.KindAdoptLeases)}); err != nil {
+				return // The maintenance loop tries again.
+			}
+		}
+	})
+}
+
 // branchAt returns the last step of replica.ForceSingle for a recovered stream. The history's id derives from that of
 // the new cluster, so a recovery that is repeated after a crash starts no second history.
 func (r *recovery) branchAt(s *Stream, m *stream.Stream) func(replica.Entry) error {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/consistency"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -73,6 +74,12 @@ func (s *Stream) stateIsGone(self uint64) bool {
 func (rp *repairer) replayFromGenesis(s *Stream, j *repairJob) bool {
 	st, ok := rp.host.Log.State(s.id)
 	if !ok || st.Damage != nil || !s.Assignment().Founded(j.id) || st.First > replica.GenesisIndex+1 || j.rebuilding {
+		return false
+	}
+	// A replica that an operator has discarded must copy the one that was kept, unless all were discarded.
+	mayHaveState := func(r meta.Replica) bool { return r.ID != j.id && !s.stateless.has(r.ID) }
+	if consistency.DisagreementOf(rp.host.Records.Get(engineName(s.id, j.id)).Text) == consistency.ContentsDiffer &&
+		slices.ContainsFunc(s.members(), mayHaveState) {
 		return false
 	}
 	if rp.handle(s, repair.Event{Kind: repair.StateRebuilt, Replica: j.id}) == nil {

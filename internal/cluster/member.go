@@ -61,6 +61,7 @@ func (s *Stream) closeEngine(l *local) error {
 // configure proposes the configuration that the meta group has decided, if the stream has an older
 // one and leads here. It is called whenever one of the two may have become true.
 func (s *Stream) configure() {
+	s.adoptLeases()
 	a, m, r := s.assign.Load(), s.Machine(), s.rep.Load()
 	if s.gone.Load() || m == nil || r == nil || !r.Status().Leading {
 		return

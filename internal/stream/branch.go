@@ -25,6 +25,8 @@ type lineage struct {
 	History *api.History `json:"history,omitempty"`
 	Term    uint64       `json:"term,omitempty"`    // the Raft term in which History began
 	Retired uint64       `json:"retired,omitempty"` // see EncodeRetire
+
+	Unleased api.SeqSpan `json:"unleased,omitzero"` // the messages that KindAdoptLeases has yet to visit
 }
 
 func loadLineage(r storage.Reader) (*lineage, error) {
@@ -79,6 +81,8 @@ func (a *apply) historyCommand(kind Kind, body []byte, r *Result) error {
 	switch kind {
 	case KindRetire:
 		return a.retire(body, r)
+	case KindAdoptLeases:
+		return a.adoptLeases()
 	case KindFollow:
 		return a.follow(body, r)
 	}
@@ -105,7 +109,11 @@ func (a *apply) branch(b *Branch) error {
 			return err
 		}
 	}
-	a.setLineage(lineage{History: &h, Term: a.term, Retired: old.Retired})
+	next := *old
+	if next.History, next.Term = &h, a.term; h.Cause == api.CausePromote {
+		next.Unleased = api.SeqSpan{1, h.Branch}
+	}
+	a.setLineage(next)
 	return nil
 }
 

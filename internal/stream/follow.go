@@ -119,5 +119,9 @@ func (s *Stream) OriginState() *api.OriginState {
 	if cfg == nil {
 		return nil
 	}
-	return &api.OriginState{History: s.History(), Created: s.Created(), LastSeq: s.engine.State().LastSeq, Copy: cfg.Mirror != nil || cfg.Restoring()}
+	state := &api.OriginState{History: s.History(), Created: s.Created(), LastSeq: s.engine.State().LastSeq, Copy: cfg.Mirror != nil || cfg.Restoring()}
+	if v := s.vanished.Load(); v != nil && cfg.MaxAge == 0 { // Readers may omit expired keys that are not removed yet.
+		state.KeptFrom = v.Highest(nil) + 1
+	}
+	return state
 }

@@ -423,7 +423,7 @@ func (a *apply) execute(command []byte, r *Result) error {
 		return err
 	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
 		return a.leaseCommand(kind, body, r)
-	case KindBranch, KindRetire, KindFollow:
+	case KindBranch, KindRetire, KindFollow, KindAdoptLeases:
 		return a.historyCommand(kind, body, r)
 	case KindLogTime:
 		return a.recordLogTime(body)

@@ -4,6 +4,8 @@ import (
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Promotes reports whether the configuration next turns a bucket's mirror into an ordinary bucket; see Configure.Jump.
@@ -26,4 +28,45 @@ func (a *apply) jump(c *Configure) error {
 		return nil
 	}
 	return a.skipUnissued(last + c.Jump)
+}
+
+// A mirror has no leases, because its origin deletes their keys. After a promotion nothing would, and a lock would be
+// held forever. The bucket therefore recreates the leases of its copied keys, as a restore does, in bounded steps.
+
+// KindAdoptLeases takes the next of those steps. It needs meta.FormatHistories.
+const KindAdoptLeases Kind = 66
+
+// The bounds of one step.
+const adoptMessagesMax, adoptBytesMax = 1000, 4 << 20
+
+// AdoptsLeases reports whether the leader must propose KindAdoptLeases.
+func (s *Stream) AdoptsLeases() bool { return s.lineage.Load().Unleased != api.SeqSpan{} }
+
+func (a *apply) adoptLeases() error {
+	l, t := *a.lineage, a.leaseTable()
+	for n, size := 0, 0; l.Unleased != (api.SeqSpan{}) && n < adoptMessagesMax && size < adoptBytesMax; n++ {
+		seq, subj, ok := a.tx.NextSeq(nil, l.Unleased.First())
+		if !ok || seq > l.Unleased.Last() || !a.set.leasable {
+			l.Unleased = api.SeqSpan{}
+			break
+		}
+		l.Unleased[0] = seq + 1
+		if key, _ := a.tx.Subject(subj); key.Last != seq || subject.HasWildcard(subj) {
+			continue
+		}
+		m, err := a.tx.Load(seq)
+		if err != nil {
+			return err
+		}
+		size += len(m.Data)
+		if id, lease, ok := a.leaseOf(m.Header); ok && !header.IsMarker(m.Header) && t.byKey[subj] == nil {
+			if t.byID[id] == nil {
+				lease.Since = m.Time
+				t.save(a.tx, lease)
+			}
+			t.attach(a.tx, subj, t.byID[id])
+		}
+	}
+	a.setLineage(l)
+	return nil
 }

@@ -42,7 +42,7 @@ func (p *Proposal) Stores() bool {
 	case KindDeleteKeys, KindLeaseRevokeAs:
 		return p.bulkMarkers().each > 0 // Small markers are bounded by the keys that are stored.
 	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState,
-		KindBranch, KindRetire, KindFollow, KindLogTime, KindCompact, KindKeyPurge, KindExpireNewest, KindExpireSome, KindTrackVanished:
+		KindBranch, KindRetire, KindFollow, KindAdoptLeases, KindLogTime, KindCompact, KindKeyPurge, KindExpireNewest, KindExpireSome, KindTrackVanished:
 		return false
 	}
 	return true

@@ -93,6 +93,9 @@ var ways = []way{
 	{name: "undeclared-overwritten", cause: "create", reissued: true, flags: append(replicated, "--retain", "1h"),
 		prepare: func(w *world) { w.snapshot(0, 1, 2) },
 		lose:    func(w *world) { w.rollBackUnseen("gone", "also", "gone", "also", "gone") }},
+	{name: "undeclared-key-lost", cause: "create", reissued: true, flags: replicated,
+		prepare: func(w *world) { w.snapshot(0, 1, 2) },
+		lose:    func(w *world) { w.rollBackUnseen("changed", "changed", "changed", "changed") }},
 	{name: "one-replica-of-three", cause: "create", jumps: true, keeps: true, flags: replicated,
 		prepare: func(w *world) { w.snapshot(0) },
 		lose:    func(w *world) { w.rollBack(0); w.start(0) }},
@@ -238,8 +241,8 @@ func (w *world) loseMemory() {
 	w.hasNear = false
 	js := must(jetstream.New(w.conn))
 	for _, bucket := range []string{"b", "locks"} {
-		for range 1500 {
-			must(js.Publish(w.Context(), "$KV."+bucket+".filler", make([]byte, 12<<10)))
+		for range 1100 {
+			must(js.Publish(w.Context(), "$KV."+bucket+".filler", make([]byte, 16<<10)))
 		}
 	}
 	for _, s := range w.servers[1:] {

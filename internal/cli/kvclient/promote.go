@@ -9,7 +9,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // AdoptMirroredKeys makes the keys of a promoted mirror readable, and returns how many it has moved. A mirror stores keys
@@ -53,10 +55,16 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 		if pending = meta.NumPending; m.Headers().Get("KV-Operation") != "" || m.Headers().Get(jetstream.MarkerReasonHeader) != "" {
 			continue
 		}
+		if m.Headers().Get(api.HeaderSession) != "" { // An ephemeral key ends with its connection to the origin.
+			continue
+		}
 		key, _ := kv.Key(origin, m.Subject())
 		put := nats.NewMsg(kv.Subject(bucket, key))
 		if put.Data = m.Data(); s.CachedInfo().Config.AllowMsgTTL && m.Headers().Get(jetstream.MsgTTLHeader) != "" {
 			put.Header.Set(jetstream.MsgTTLHeader, m.Headers().Get(jetstream.MsgTTLHeader))
+		}
+		if lease := m.Headers().Get(api.HeaderLease); lease != "" {
+			put.Header.Set(api.HeaderLease, lease)
 		}
 		if c.JS.Options().Domain != "" || c.JS.Options().APIPrefix != "" {
 			put.Subject = c.APIPrefix() + put.Subject
@@ -64,6 +72,7 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 		switch _, err := c.JS.PublishMsg(ctx, put, jetstream.WithExpectLastSequencePerSubject(0)); {
 		case err == nil:
 			moved++
+		case natskv.LeaseEnded(err): // The key ends with its lease.
 		case !errors.Is(err, jetstream.ErrKeyExists):
 			return moved, fmt.Errorf("move key %s: %w", key, err)
 		}

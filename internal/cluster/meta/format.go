@@ -104,6 +104,7 @@ var Protections = []Protection{
 	{FormatBareMembers, "rollback of values that are close to the size limit, which is refused until then"},
 	{FormatSettings, "bucket settings that a concurrent update cannot undo"},
 	{FormatRestore, "fencing tokens that keep increasing when a mirror is promoted"},
+	{FormatHistories, "new histories after a repair or a restored disk, which advance revisions and stop mirrors that are ahead"},
 	{FormatOrigins, "audit records for stream purges of a key, and denials in tags that ignore case for leases"},
 	{FormatConditions, "transactions without allow_atomic or check markers, and concurrent edits of a bucket that all take effect"},
 	{FormatSteps, "expiry and trimming in small steps, and strict resumes that are refused only for the watched keys"},

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"fmt"
+	"maps"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
@@ -12,7 +13,7 @@ import (
 // comparison compares the revisions and times of a mirror's messages with its origin's. The origin may change
 // meanwhile, so a key that differs is only a suspect until the listing ends without a later revision of it.
 //
-// A key that only the mirror has normally proves nothing, because its delete marker may have been compacted.
+// A key that only the mirror has proves nothing if the origin may have purged it, or compacted its delete marker.
 type comparison struct {
 	*copied
 	c        *copier
@@ -21,6 +22,7 @@ type comparison struct {
 	inexact  bool // it may also have lost keys
 
 	suspects map[string]uint64 // a revision of each key; one that is at least as new clears the key
+	absent   map[string]uint64 // likewise, for keys whose newest revision the origin lacks
 }
 
 // run returns the evidence that the two have diverged, or "" if there is none. It names no key, because not every user
@@ -29,31 +31,46 @@ func (x *comparison) run() (evidence string, err error) {
 	if err := x.c.detach(waitScan); err != nil {
 		return "", err
 	}
-	x.suspects = make(map[string]uint64)
+	x.suspects, x.absent = make(map[string]uint64), make(map[string]uint64)
 	first := uint64(1)
 	if x.c.pruner == nil {
 		first = x.target.State().FirstSeq
 	}
 	l := listing{c: x.c, origin: x.c.group, wake: make(chan struct{}, 1), detail: withoutValues}
 	_, err = l.run(max(first, x.c.source.OptStartSeq), x.seq, func(pg *page, from uint64) (done bool, err error) {
-		if x.inexact && x.c.pruner != nil {
+		if x.c.pruner != nil {
 			stale, err := appendStale(nil, x.target, pg.msgs, from, min(pg.through, x.seq))
 			if err != nil {
 				return false, err
 			}
 			for _, k := range stale {
-				x.suspects[k.subject] = k.seq
+				if x.expected(x.c.origin, k.seq) {
+					x.absent[k.subject] = k.seq
+				}
 			}
 		}
 		for i := 0; i < len(pg.msgs) && evidence == "" && err == nil; i++ {
 			evidence, err = x.check(&pg.msgs[i])
 		}
-		return evidence != "" || pg.through >= x.seq && len(x.suspects) == 0, err
+		return evidence != "" || pg.through >= x.seq && len(x.suspects)+len(x.absent) == 0, err
 	})
 	if evidence != "" || err != nil {
 		return evidence, err
 	}
+	if len(x.absent) > 0 {
+		now, err := l.state(x.seq + 1) // Keys may have been purged during the listing.
+		if err != nil {
+			return "", err
+		}
+		maps.DeleteFunc(x.absent, func(_ string, seq uint64) bool { return !x.expected(now, seq) })
+		maps.Copy(x.suspects, x.absent)
+	}
 	return x.judgeSuspects()
+}
+
+// expected reports whether an origin that has neither a revision nor a successor of it counts as having lost it.
+func (x *comparison) expected(o *api.OriginState, seq uint64) bool {
+	return x.inexact || o != nil && o.KeptFrom != 0 && seq >= o.KeptFrom
 }
 
 // check compares one of the origin's messages with the mirror.
@@ -61,6 +78,9 @@ func (x *comparison) check(m *storage.Message) (evidence string, err error) {
 	key := x.c.subject(m)
 	if m.Seq >= x.suspects[key] {
 		delete(x.suspects, key)
+	}
+	if m.Seq >= x.absent[key] {
+		delete(x.absent, key)
 	}
 	if m.Seq > x.seq || !x.c.wants(m) {
 		return "", nil

@@ -3,6 +3,7 @@ package mirror
 import (
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/loop"
@@ -58,6 +59,19 @@ func (l listing) run(next, limit uint64, visit func(pg *page, from uint64) (done
 			return 0, errOriginSilent
 		}
 	}
+}
+
+// state describes the origin as of now. A consumer that this needs starts at sequence next.
+func (l listing) state(next uint64) (*api.OriginState, error) {
+	from, _, closeOrigin, err := l.open()
+	if err != nil {
+		return nil, err
+	}
+	defer closeOrigin()
+	if _, err := from.page(l.c.filters, next); err != nil {
+		return nil, err
+	}
+	return from.state(0)
 }
 
 // open returns the reader. The group function gives the origin's current id, which changes if the stream is deleted and
