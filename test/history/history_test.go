@@ -258,4 +258,4 @@ func (w *world) loseMemory() {
 	w.start(1, 2)
 }
 
-var uncompacted = regexp.MustCompile(`"first_seq": ?11,`)
+var uncompacted = regexp.MustCompile(`"S-R3M-[^}]*"first_seq": ?11,`)
