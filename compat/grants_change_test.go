@@ -168,9 +168,12 @@ func TestSecurityStreamPurgeNamesItsWriter(t *testing.T) {
 func TestSecurityChangedGrantsEndOpenBatch(t *testing.T) {
 	t.Parallel()
 	s := process.New(t, grantedUsers)
-	createStream(t, connectJS(t, s, nats.UserInfo("admin", "pw")), jetstream.StreamConfig{Name: "KV_shop", Subjects: []string{"$KV.shop.>"}, AllowAtomicPublish: true})
+	_, err := connectJS(t, s, nats.UserInfo("admin", "pw")).CreateStream(testContext(t), jetstream.StreamConfig{
+		Name: "KV_shop", Subjects: []string{"$KV.shop.>"}, AllowAtomicPublish: true,
+	})
+	must(t, err)
 	x := grantsTrial{Context: testContext(t), js: connectJS(t, s, nats.UserInfo("prefix", "pw"))}
-	_, err := x.send("$KV.shop.cart.1", "x", "Nats-Batch-Id", "b", "Nats-Batch-Sequence", "1")
+	_, err = x.send("$KV.shop.cart.1", "x", "Nats-Batch-Id", "b", "Nats-Batch-Sequence", "1")
 	must(t, err)
 	reconfigure(t, s, `"cart.>"`, `"cart.2"`)
 	_, err = x.send("$KV.shop.cart.2", "x", "Nats-Batch-Id", "b", "Nats-Batch-Sequence", "2", "Nats-Batch-Commit", "1")

@@ -524,7 +524,7 @@ func TestClusterGrantsAgainstModel(t *testing.T) {
 		return fmt.Sprintf(`%v
 			server_name: hub%d, listen: %q, http: %q, jetstream { store_dir: %q, domain: hub }
 			cluster { name: hub, listen: %q, routes: ["nats://%s"] }
-			leafnodes { listen: %q }
+			leafnodes { listen: %q, no_advertise: true } # A leaf must not move to a released server, which lacks exclusive_grants.
 			accounts {
 				APP { jetstream: enabled, users: [{user: app, password: pw}, %s]
 					exports: [{service: "$JS.API.>", response_type: stream}, {service: "$KV.>"}, {stream: "_INBOX.>"}, {stream: "changes.>"}] }
