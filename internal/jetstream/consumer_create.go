@@ -87,13 +87,25 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 // largeStreamBytes is the size from which counting a new consumer's messages can occupy a worker noticeably.
 const largeStreamBytes = 8 << 20
 
+// resumeWaitMax is how long a resume may wait for a worker. Clients retry after about five seconds, so a longer queue
+// would fill with abandoned requests and never serve a current one.
+const resumeWaitMax = 4 * time.Second
+
 // searching runs the creation of a consumer. If that may search a large stream, it moves to the account's workers for
 // scans, so that a fleet of resuming watchers delays no other API request.
 func (c consumerCall) searching(source *stream.Stream, cfg *api.ConsumerConfig, create func()) {
+	queued := time.Now()
+	run := func(*broker.Batch) {
+		if cfg.DeliverPolicy == api.DeliverByStartSequence && delivery.FailsOver(cfg) && time.Since(queued) > resumeWaitMax {
+			c.refuse(api.ErrUnavailable)
+			return
+		}
+		c.contained(create)()
+	}
 	switch {
 	case source.StoredBytes() < largeStreamBytes || !consumer.HoldsFirst(cfg):
 		create()
-	case !c.tenant().Scans.Do(len(c.body), func(*broker.Batch) { c.contained(create)() }):
+	case !c.tenant().Scans.Do(len(c.body), run):
 		c.svc.announce.callDropped()
 		c.refuse(api.ErrTooManyRequests)
 	}

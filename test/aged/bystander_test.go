@@ -211,7 +211,7 @@ func (r *run) prepareRollback() func() {
 	info, err := r.Info(r.js)
 	r.must(err)
 	r.cleat("kv", "del", r.Name, "busy.>", "--force")
-	to := strconv.FormatUint(info.State.LastSeq-uint64(r.Revisions/2), 10)
+	to := strconv.FormatUint(info.State.LastSeq-uint64(r.Revisions/4), 10)
 	return func() {
 		r.cleat("kv", "rollback", r.Name, "--to", to, "--dry-run") // A real one would conflict with the bystanders' keys.
 		r.cleat("kv", "rollback", r.Name, "busy.>", "--to", to, "--force")
