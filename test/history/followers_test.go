@@ -89,7 +89,8 @@ func (w *world) eventStream() func() error {
 			return
 		}
 		defer r.Body.Close()
-		for lines := bufio.NewScanner(r.Body); lines.Scan(); {
+		lines := bufio.NewScanner(r.Body)
+		for lines.Buffer(nil, 1<<20); lines.Scan(); {
 			var e struct{ Key, Value string }
 			mu.Lock()
 			switch field, value, _ := strings.Cut(lines.Text(), ": "); {

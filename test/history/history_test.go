@@ -242,7 +242,7 @@ func (w *world) loseMemory() {
 	js := must(jetstream.New(w.conn))
 	for _, bucket := range []string{"b", "locks"} {
 		for range 1100 {
-			must(js.Publish(w.Context(), "$KV."+bucket+".filler", make([]byte, 16<<10)))
+			must(js.Publish(w.Context(), "$KV."+bucket+".filler", bytes.Repeat([]byte("x"), 4<<10)))
 		}
 	}
 	for _, s := range w.servers[1:] {
