@@ -273,3 +273,18 @@ func TestPageSeekMatchesScan(t *testing.T) {
 		}
 	}
 }
+
+func TestTrickleOfChangesPostponesLap(t *testing.T) {
+	p := openPaged(t, simfs.New(1, simfs.Strict), true, map[string]string{})
+	p.fill(0, 100)
+	p.settle()
+	p.pager.lastLapBytes = 1 << 20
+	for i := range lapSkipsMax + 1 {
+		tx := p.Begin()
+		tx.DeleteAux(fmt.Sprintf("%s%06d", storage.AuxBulk, i))
+		p.must(tx.Commit(tx.Applied()))
+		if p.planLap(); (p.upkeep.laps > 0) != (i == lapSkipsMax) {
+			t.Fatalf("call %d planned %d laps", i, p.upkeep.laps)
+		}
+	}
+}

@@ -11,12 +11,19 @@ import (
 // frees the memory of an idle engine and the disk space of deleted values.
 const lapCalls = 8
 
+// lapSkipsMax is how many laps in a row an engine skips while changes trickle in that are smaller than the pages that a
+// lap would rewrite.
+const lapSkipsMax = 7
+
 // pageUpkeep is the state of the background compaction of paged records. Engine.work guards it.
 type pageUpkeep struct {
 	calls     int
 	laps      int  // how many more times the spill cursor must reach the last key
 	evacuated bool // values were moved back to the index; their block is freed after a lap
 	victim    *compaction
+
+	pending int64 // view.pending when a lap was last skipped
+	skips   int
 }
 
 // compactPaged does a bounded amount of work on the paged records, and reports whether there is more.
@@ -74,6 +81,12 @@ func (e *Engine) planLap() {
 		e.pager.lapped = false
 		return
 	}
+	u := &e.upkeep
+	if u.skips < lapSkipsMax && !u.evacuated && u.pending < v.pending && v.pending < pendingPerPage*e.pager.lastLapBytes {
+		u.pending, u.skips = v.pending, u.skips+1
+		return
+	}
+	u.pending, u.skips = 0, 0
 	_, _, tombstones := v.firstAux(auxDead, "")
 	if tombstones || e.upkeep.evacuated || v.pending > e.tuning.pendingBytesMin && e.mayPage(v) {
 		if e.upkeep.laps, e.upkeep.evacuated = 1, false; e.pager.cursor != "" {
