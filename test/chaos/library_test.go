@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -24,6 +25,9 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/test/process"
 )
+
+// On an overloaded host, these slow the process until its contenders miss their turns for the shared lock.
+var otherLocks = flag.Int("other-locks", 25, "how many more locks share the connection of cleatkv in TestLocks")
 
 // openFrom opens a bucket on a connection that starts at one server and learns of the others.
 func openFrom(t *testing.T, s *process.Server, bucket string, options ...cleatkv.OpenOption) *cleatkv.Bucket {
@@ -44,7 +48,6 @@ func openFrom(t *testing.T, s *process.Server, bucket string, options ...cleatkv
 // contendInProcess adds contenders to TestLocks that share one connection: three for the lock of the commands, and two
 // for each of many other locks.
 func contendInProcess(ctx context.Context, t *testing.T, group *sync.WaitGroup, servers []*process.Server, journal string) {
-	const otherLocks = 25
 	b := openFrom(t, servers[0], "locks", cleatkv.SwitchServers())
 	file, err := os.OpenFile(journal, os.O_WRONLY|os.O_APPEND, 0)
 	must(t, err)
@@ -80,7 +83,7 @@ func contendInProcess(ctx context.Context, t *testing.T, group *sync.WaitGroup, 
 			}
 		})
 	}
-	for i := range otherLocks {
+	for i := range *otherLocks {
 		var holder atomic.Pointer[cleatkv.Lock]
 		for range 2 {
 			contend(fmt.Sprint("other", i), func(lock *cleatkv.Lock) {
