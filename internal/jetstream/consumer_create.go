@@ -85,7 +85,7 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 }
 
 // largeStreamBytes is the size from which counting a new consumer's messages can occupy a worker noticeably.
-const largeStreamBytes = 8 << 20
+const largeStreamBytes = 1 << 20
 
 // resumeWaitMax is how long a resume may wait for a worker. Clients retry after about five seconds, so a longer queue
 // would fill with abandoned requests and never serve a current one.

@@ -131,7 +131,9 @@ func (r *run) try(args ...string) error {
 	var stderr strings.Builder
 	cmd := exec.Command(command[0], args...)
 	cmd.Env = append(os.Environ(), "NATS_URL="+r.servers[0].URL(), "XDG_CONFIG_HOME="+r.servers[0].Dir)
-	cmd.Stderr = &stderr
+	if cmd.Stderr = &stderr; args[0] == "cluster" {
+		cmd.Stdout = &stderr // It has the findings of a check.
+	}
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("cleat %s: %w\n%s", strings.Join(args, " "), err, &stderr)
 	}
