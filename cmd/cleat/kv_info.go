@@ -99,6 +99,7 @@ type bucketInfo struct {
 	jetstream.StreamInfo
 	Window    *api.WindowInfo `json:"retention_window"`
 	KeyCounts *api.KeyCounts  `json:"key_counts"`
+	History   *api.History    `json:"cleat_history"`
 }
 
 func (r *clientRun) bucketInfo(ctx context.Context, bucket string) (*bucketInfo, error) {
@@ -126,6 +127,7 @@ func (r *clientRun) showStatus(ctx context.Context, kv jetstream.KeyValue) error
 		kv.Bucket(), cli.Time(info.Created)))
 	addConfiguration(s, kv.Bucket(), info)
 	addWindow(s, info)
+	addBranch(s, info.History)
 	addOrigins(s, &info.StreamInfo)
 	if meta := userMetadata(info.Config.Metadata); len(meta) > 0 {
 		s.Title("Metadata")

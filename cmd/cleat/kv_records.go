@@ -183,6 +183,7 @@ type infoRecord struct {
 	LiveKeys              *uint64           `json:"live_keys"` // null if unknown, as is Markers
 	Markers               *uint64           `json:"markers"`
 	Window                *windowRecord     `json:"retention_window"`
+	Branch                *branchPoint      `json:"branch"`
 }
 
 type placementRecord struct {
@@ -228,6 +229,7 @@ func newInfoRecord(bucket string, info *bucketInfo) infoRecord {
 		TTLSeconds: c.MaxAge.Seconds(), LimitMarkerTTLSeconds: c.SubjectDeleteMarkerTTL.Seconds(),
 		Compressed: c.Compression != jetstream.NoCompression, Stream: c.Name, Storage: engine(c),
 		Replicas: c.Replicas, Metadata: userMetadata(c.Metadata), Sources: []originRecord{}, Window: newWindowRecord(info.Window),
+		Branch: newBranchPoint(info.History),
 	}
 	if n := info.KeyCounts; n != nil {
 		r.LiveKeys, r.Markers = &n.Live, &n.Markers
