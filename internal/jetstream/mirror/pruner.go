@@ -53,7 +53,7 @@ type staleKey struct {
 	seq     uint64
 }
 
-var errOriginBehind = errors.New("the origin stream's replica has not yet applied all messages that the mirror holds")
+var errOriginBehind = errors.New("the origin stream is behind the mirror, because it lags or has lost writes")
 
 // sawGap schedules a search for keys that were deleted in the origin, because the origin no longer had the given
 // sequence. The receiver may be nil.
