@@ -208,6 +208,9 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	defer tx.Discard() // After a panic the engine must still close; see replica.PanicError.
 	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load(), lineage: s.lineage.Load(), term: at.Term}
 	a.vanished = s.vanished.Load()
+	if stamp < s.backlogAt.Load() { // After a clock correction, reads would otherwise skip new keys as expired.
+		s.backlogAt.Store(stamp)
+	}
 	a.setRetention(s.window.Load())
 	if a.retainer == nil && a.set != nil && a.set.retainFor > 0 {
 		a.configureRetention() // An offline repair of this sole replica has discarded a corrupt window.

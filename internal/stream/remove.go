@@ -105,7 +105,7 @@ func (a *apply) trimTotals() error {
 
 // trim applies the limits of the configuration that has replaced old.
 func (a *apply) trim(old *settings) error {
-	if c := &a.set.Config; a.lowersHistory(old) {
+	if c := &a.set.Config; a.lowersHistory(old) || a.s.trimming != nil {
 		limit := uint64(1 << 56)
 		// Limits on the totals must not count revisions that are about to go.
 		if a.set.Stepwise && (c.Discard != api.DiscardOld || c.MaxMsgs <= 0 && c.MaxBytes <= 0) {

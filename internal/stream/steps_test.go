@@ -192,3 +192,35 @@ func TestOlderStrictBucketStartsTracking(t *testing.T) {
 		t.Errorf("vanished: %v", w.s.vanished.Load())
 	}
 }
+
+func TestBacklogHidesNoKeyAfterClockCorrection(t *testing.T) {
+	w := newLargeWorld(t, 0, "")
+	w.config.MaxAge = time.Minute
+	w.configure()
+	put := AppendPublish(nil, "k.0", nil, nil)
+	w.apply(put)
+	w.now += time.Hour // A leader with a fast clock stores nothing, so its successor's log time is earlier.
+	w.apply(EncodeExpireSome(1))
+	w.now -= time.Hour
+	w.apply(put)
+	listed := false
+	_, _, err := w.s.Range(KeyRange{ExaminedMax: 10}, func(*storage.Message) bool {
+		listed = true
+		return true
+	})
+	if must(t, err); !listed {
+		t.Error("a key that has not expired is missing")
+	}
+}
+
+func TestTotalLimitIgnoresUntrimmedHistory(t *testing.T) {
+	w := newLargeWorld(t, 0, "")
+	w.apply(AppendPublish(nil, "k.quiet", nil, nil))
+	w.apply(slices.Repeat([][]byte{AppendPublish(nil, "k.busy", nil, nil)}, 2*stepRemovals)...)
+	w.config.MaxMsgsPerSubject = 1
+	w.configure()
+	w.config.Discard, w.config.MaxMsgs = api.DiscardOld, 10
+	if w.configure(); w.State().Subjects != 2 || w.State().Msgs != 2 {
+		t.Errorf("want one revision of both keys, got %+v", w.State())
+	}
+}
