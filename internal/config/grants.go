@@ -103,13 +103,14 @@ func (r authReader) actions(dst *grant.Action) func(value) {
 	})
 }
 
-// words reads a string or a non-empty list of strings, and reports each error of add at its element.
+// words reads a string or a non-empty list of strings, which may nest, and reports each error of add at its element.
 func (r authReader) words(add func(string) error) func(value) {
 	return func(v value) {
-		if len(v.elements()) == 0 {
+		elements := flatten(v)
+		if len(elements) == 0 {
 			r.fail(v, "field %q must not be an empty list", v.key)
 		}
-		for _, e := range v.elements() {
+		for _, e := range elements {
 			if word, ok := e.raw.(string); !ok {
 				r.fail(e, "field %q should be a string or a list of strings, got %s", v.key, e)
 			} else if err := add(word); err != nil {

@@ -31,7 +31,7 @@ func TestGrants(t *testing.T) {
 	for _, bad := range []string{
 		`{allow: read}`, `{bucket: b}`, `{bucket: "a.b", allow: read}`, `{bucket: 1, allow: read}`, `{bucket: b, allow: [get]}`, `{bucket: b, allow: []}`,
 		`{bucket: b, keys: "cart*", deny: read}`, `{bucket: b, keys: "a.>.b", allow: read}`, `{bucket: b, keys: [], allow: read}`,
-		`{bucket: b, key: k, allow: read}`, `"shop"`,
+		`{bucket: b, key: k, allow: read}`, `"shop"`, `{bucket: b, keys: [[]], allow: read}`,
 	} {
 		if _, err := load(bad); err == nil || !strings.Contains(err.Error(), "s.conf:3:") {
 			t.Errorf("%s: %v", bad, err)
@@ -43,6 +43,7 @@ func TestRepeatedFieldsKeepDenials(t *testing.T) {
 	const all, denyA = `{bucket: b, allow: read}`, `{bucket: b, keys: a, deny: read}`
 	for name, c := range map[string]struct{ user, included, readable, places string }{
 		"nested lists":      {user: `kv: [$COMMON, [[` + all + `]]]`, readable: "c keys"},
+		"nested keys":       {user: `kv: [{bucket: b, keys: [[a], c], deny: read}, ` + all + `]`, readable: "keys"},
 		"two lists":         {user: "kv: [" + denyA + "]\nkv: [" + all + "]", readable: "c keys", places: "main.conf:3, main.conf:4"},
 		"a variable":        {user: "kv: $COMMON, kv: " + all, readable: "c keys", places: "main.conf:3, main.conf:3"},
 		"quoted":            {user: `"kv": $COMMON, 'kv' = ` + all, readable: "c keys", places: "main.conf:3, main.conf:3"},
