@@ -56,6 +56,23 @@ func TestSecurityRotationKeepsDurables(t *testing.T) {
 	must(t, as("app2").DeleteConsumer(testContext(t), "KV_shop", "pull"))
 }
 
+// The consumers of a user who may use all of a bucket's consumers have no owner.
+func TestSecurityUnownedDurables(t *testing.T) {
+	t.Parallel()
+	const rights = `password: pw, kv: {bucket: shop, allow: [read, write]}, permissions: {publish: ["$JS.API.>", "$JS.ACK.>"]}}, `
+	s := process.New(t, `authorization { users: [{user: app, `+rights+`{user: app2, `+rights+`{user: admin, password: pw}] }`)
+	as := func(user string) jetstream.JetStream { return connectJS(t, s, nats.UserInfo(user, "pw")) }
+	openShop(t, as("admin"))
+	consumeDurables(t, as("app"), "before")
+	consumeDurables(t, as("app2"), "during")
+	reconfigure(t, s, "{user: app, "+rights, "")
+	consumeDurables(t, as("app2"), "after")
+	const warning = "durable consumers that have no owner"
+	equal(t, "a warning after the rotation", strings.Contains(s.LogTail(20), warning), false)
+	reconfigure(t, s, "authorization {", "kv { exclusive_grants: true }\nauthorization {")
+	eventually(t, "the log has the warning", func() bool { return strings.Contains(s.LogTail(20), warning) })
+}
+
 func TestSecurityNamelessUserKeepsDurables(t *testing.T) {
 	t.Parallel()
 	d := &desk{t: t, issuer: newKey(t, nkeys.PrefixByteAccount)}

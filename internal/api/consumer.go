@@ -53,8 +53,8 @@ type ConsumerConfig struct {
 // DeliverAddress is where the consumer delivers to, with who may get it, as the broker understands it.
 func (c *ConsumerConfig) DeliverAddress() string {
 	if reach := c.Metadata[MetadataReach]; reach != "" {
-		if c.Durable != "" && c.Metadata[MetadataOwner] != "" && strings.HasPrefix(reach, "user:") {
-			reach = "shared:" + reach // The owner's successor can bind to the consumer without updating it.
+		if c.Durable != "" && strings.HasPrefix(reach, "user:") {
+			reach = "shared:" + reach // The user's successor can bind to the consumer without updating it.
 		}
 		return c.DeliverSubject + " " + reach
 	}

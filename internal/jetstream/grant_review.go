@@ -42,8 +42,12 @@ func (s *Service) reviewConsumers(cs *cluster.Stream, owners map[string]*authz.R
 	if set == nil || a == nil {
 		return
 	}
+	var unowned []string
 	for _, one := range set.List() {
 		cfg := one.Config()
+		if cfg.Durable != "" && cfg.Metadata[api.MetadataOwner] == "" {
+			unowned = append(unowned, cfg.Name)
+		}
 		switch r := owners[authz.UserOf(s.opts.Domain, a.broker, &cfg)]; {
 		case r == nil || !r.Outdated(cs.Name(), &cfg):
 		case one.Replicated() || !consumer.IsWatcher(&cfg):
@@ -52,6 +56,15 @@ func (s *Service) reviewConsumers(cs *cluster.Stream, owners map[string]*authz.R
 		default:
 			s.log.Info("Ended a watcher because its user's grants have changed", "account", cs.Account(), "stream", cs.Name(), "consumer", cfg.Name, "user", r.User)
 			endWatcher(a.broker, one)
+		}
+	}
+	if unowned == nil {
+		return
+	}
+	for _, r := range owners {
+		if r.Account == a.broker && r.LosesUnowned(cs.Name()) {
+			s.log.Warn("A user can no longer use durable consumers that have no owner; if they are its own, delete them and let it create them again",
+				"account", cs.Account(), "stream", cs.Name(), "consumers", unowned, "user", r.User)
 		}
 	}
 }

@@ -215,3 +215,14 @@ func (r *Review) Outdated(stream string, cfg *api.ConsumerConfig) bool {
 	// A leaf node may have narrowed the consumer further, so missing keys count only if they are newly granted.
 	return r.Now.Grants() != nil && exceeds(has, may) || exceeds(may, has) && (r.Before == nil || exceeds(may, before.readable(stream)))
 }
+
+// LosesUnowned reports whether the user can no longer use a bucket's consumers that have no owner. These include the ones
+// that it created, because a user who may use all of a bucket's consumers is not recorded as an owner.
+func (r *Review) LosesUnowned(stream string) bool {
+	bucket, _ := kv.BucketName(stream)
+	usesAll := func(p *auth.Permissions) bool {
+		by := senderWith(p, r.Account, r.Domain)
+		return by.readable(stream).Covers(">") && (by.consumesByList(bucket) || by.keys(grant.Admin, bucket).Covers(">"))
+	}
+	return r.Before.Grants() != nil && r.Now.Grants() != nil && usesAll(r.Before) && !usesAll(r.Now)
+}
