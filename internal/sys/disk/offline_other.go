@@ -2,13 +2,7 @@
 
 package disk
 
-import (
-	"io"
-
-	"github.com/cockroachdb/pebble/v2/vfs"
-)
+import "github.com/cockroachdb/pebble/v2/vfs"
 
 // OwnedLike returns Private, because new files inherit their directory's permissions on this platform.
 func OwnedLike(...string) vfs.FS { return Private }
-
-func lockShared(name string) (io.Closer, error) { return vfs.Default.Lock(name) }

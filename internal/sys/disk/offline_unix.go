@@ -3,8 +3,6 @@
 package disk
 
 import (
-	"errors"
-	"io"
 	"os"
 	"syscall"
 
@@ -21,16 +19,4 @@ func OwnedLike(paths ...string) vfs.FS {
 		}
 	}
 	return Private
-}
-
-// lockShared conflicts with the lock of a running server, but needs no write access and leaves the file unchanged.
-func lockShared(name string) (io.Closer, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	if err := syscall.FcntlFlock(f.Fd(), syscall.F_SETLK, &syscall.Flock_t{Type: syscall.F_RDLCK}); err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
 }
