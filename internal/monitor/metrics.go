@@ -296,14 +296,12 @@ func (m collector) collectStream(out emit, account string, base []string, s *Str
 	if s.Mirror != nil {
 		gauge("mirror_lag", "Messages a mirror is behind", float64(s.Mirror.Lag))
 	}
-	if s.Mirror != nil || len(s.Sources) > 0 {
+	if leads == "true" { // Only the leader copies.
 		stopped := boolean(s.Mirror.Stopped() != "")
 		for _, source := range s.Sources {
 			stopped += boolean(source.Stopped() != "")
 		}
-		if leads == "true" { // Only the leader copies.
-			gauge("copies_stopped", "Mirror and sources of the stream that have stopped copying", stopped)
-		}
+		gauge("copies_stopped", "Mirror and sources of the stream that have stopped copying", stopped)
 	}
 	for _, c := range s.Consumers {
 		m.collectConsumer(out, values, c)
