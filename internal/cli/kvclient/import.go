@@ -137,6 +137,7 @@ func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]C
 			}
 		}
 		writers.Wait()
+	}
 	var puts []overwrite
 	for i, change := range changes {
 		if results[i].Err != nil || change.After == nil {
@@ -149,7 +150,6 @@ func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]C
 		puts = append(puts, overwrite{prior, c.header()})
 	}
 	c.warnOfLifetimes(ctx, b.bucket, puts)
-	}
 	if i := slices.IndexFunc(results, func(r ChangeResult) bool { return natskv.Unanswered(r.Err) }); i >= 0 {
 		results[i].Err = c.ExplainWrite(ctx, results[i].Err, bucket, changes[i].Key)
 	}

@@ -23,6 +23,10 @@ func (c Client) ExceededLimits(ctx context.Context, bucket string, changes []Cha
 		return nil, Explain(err, bucket, "")
 	}
 	cfg, total := &b.Info.Config, int64(b.Info.State.Bytes)
+	overhead := 34 // bytes that a stored message takes besides its subject, headers and value
+	if cfg.Storage == jetstream.MemoryStorage {
+		overhead = 16 // nats-server's figure, which is lower than cleat's
+	}
 	for _, change := range changes {
 		if change.After == nil {
 			continue // Deletes come last, so they make no room.
@@ -43,7 +47,7 @@ func (c Client) ExceededLimits(ctx context.Context, bucket string, changes []Cha
 			problems = append(problems, fmt.Sprintf("%s: %d bytes with headers, but the bucket's maximum value size is %d", change.Key, size, cfg.MaxMsgSize))
 		}
 		if change.Before == nil {
-			total += size + int64(len(bucket)+len(change.Key))
+			total += size + int64(overhead+len("$KV..")+len(bucket)+len(change.Key))
 		} else if cfg.MaxMsgsPerSubject == 1 {
 			total += int64(len(change.After) - len(change.Before.Value()))
 		}
