@@ -129,7 +129,7 @@ func (s *Session) Explain(err error) error {
 	}
 	if s.awaitsServers(err) {
 		return &Error{Code: ExitUnavailable, Err: fmt.Errorf("cluster %s has not formed yet and is waiting for servers", s.Conn.ConnectedClusterName()),
-			Hints: []string{"start every server in cluster.routes; this server's log names the missing ones"}}
+			Hints: []string{"start every server in cluster.routes; this server's log says which are missing, or need their data volume or --new-cluster"}}
 	}
 	denied := s.denied.Load()
 	if errors.Is(last, nats.ErrPermissionViolation) && !s.tolerates(last) {

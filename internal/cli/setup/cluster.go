@@ -141,7 +141,9 @@ func parseHost(text string) (string, error) {
 
 // unusedName returns a server name: the first label of a DNS name if that is free, and otherwise the whole address.
 func (c *Cluster) unusedName(address string) string {
-	taken := func(name string) bool { return slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == name }) }
+	taken := func(name string) bool {
+		return slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == name })
+	}
 	if label, _, _ := strings.Cut(address, "."); net.ParseIP(address) == nil && !taken(label) {
 		return label
 	}

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"path"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"text/template"
 	"time"
@@ -24,6 +25,9 @@ import (
 
 //go:embed templates
 var templateFiles embed.FS
+
+// sandboxedPattern matches the directories that systemd hides from the packaged services.
+var sandboxedPattern = regexp.MustCompile(`^/(home|root|run/user|tmp|var/tmp)(/|$)`)
 
 // Result describes what a run did.
 type Result struct {
@@ -75,6 +79,11 @@ func Run(dir string, o Options, now time.Time) (*Result, error) {
 		g.warn("the cluster has no backup; run this command again with --backup TARGET")
 	} else if g.BackupDir() {
 		g.warn("every host takes turns writing to %s, so mount the same network file system there on all of them", g.Backup)
+	}
+	for _, dir := range []string{g.DataDir, g.Backup} {
+		if sandboxedPattern.MatchString(dir) {
+			g.warn("the packaged systemd units cannot use %s, because they set ProtectHome and PrivateTmp; choose a directory such as /srv/cleat", dir)
+		}
 	}
 	return &g.Result, nil
 }

@@ -115,6 +115,13 @@ func TestLaterRunsKeepSecretsAndEdits(t *testing.T) {
 	}
 }
 
+func TestWarnsOfDirectoriesThatSystemdHides(t *testing.T) {
+	_, warnings := run(t, t.TempDir(), Options{Hosts: hosts, DataDir: "/home/cleat", Backup: "/homes/backup"}, time.Now())
+	if !strings.Contains(warnings, "cannot use /home/cleat") || strings.Contains(warnings, "cannot use /homes") {
+		t.Error(warnings)
+	}
+}
+
 func TestBadInputWritesNothing(t *testing.T) {
 	cases := []Options{{}, {Hosts: hosts[:2]}, {Hosts: hosts, Port: 65000}, {Hosts: hosts, DataDir: "data"}, {Hosts: hosts, Remove: []string{"x"}},
 		{Hosts: hosts, Backup: "/b", BackupEnv: map[string]string{"A": "x\nB=y"}}}
