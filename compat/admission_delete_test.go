@@ -7,6 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/test/process"
 )
@@ -107,4 +110,30 @@ func TestSecurityHTTPListingWithEitherPermission(t *testing.T) {
 		u.login = login{user: user, password: "pw"}
 		equal(t, "listing as "+user, u.do(http.MethodGet, "", nil).StatusCode, want)
 	}
+}
+
+// A stream purge must work when the quota is used up, so it can leave only one small marker for each value.
+func TestSecurityAuditedPurgeOverQuota(t *testing.T) {
+	t.Parallel()
+	s, ctx := process.New(t, "jetstream { max_file: 100KB }"), testContext(t)
+	js := connectJS(t, s, nats.Name(strings.Repeat("n", 2000)))
+	kv, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "t", Metadata: map[string]string{"cleat.audit": "true"}})
+	must(t, err)
+	for i := 0; i < 200 && err == nil; i++ {
+		_, err = kv.Put(ctx, fmt.Sprint("k", i), make([]byte, 2000))
+	}
+	wantText(t, err, "insufficient resources")
+	st, err := js.Stream(ctx, "KV_t")
+	must(t, err)
+	before := st.CachedInfo().State.LastSeq
+	must(t, st.Purge(ctx, jetstream.WithPurgeSubject("$KV.t.k0")))
+	marker, err := st.GetLastMsgForSubject(ctx, "$KV.t.k0")
+	must(t, err)
+	equal(t, "the marker is small", len(marker.Header.Get(api.HeaderWriter)) < 512, true)
+	for _, key := range []string{"k0", "k0", "absent"} {
+		must(t, st.Purge(ctx, jetstream.WithPurgeSubject("$KV.t."+key)))
+	}
+	info, err := st.Info(ctx)
+	must(t, err)
+	equal(t, "markers stored", info.State.LastSeq-before, 1)
 }
