@@ -6,25 +6,19 @@
 package setup
 
 import (
-	"bytes"
 	"crypto/rand"
-	"embed"
 	"encoding/json"
 	"fmt"
 	"path"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"text/template"
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/cleatkv/cleat/deploy"
 )
-
-//go:embed templates
-var templateFiles embed.FS
 
 // sandboxedPattern matches the directories that systemd hides from the packaged services.
 var sandboxedPattern = regexp.MustCompile(`^/(home|root|run/user|tmp|var/tmp)(/|$)`)
@@ -129,29 +123,19 @@ func Context(user string) string { return path.Join(contextsDir, user+".json") }
 
 // configurations renders the templates. The hosts get copies of the shared files, including the operator's edits.
 func (g *generator) configurations() {
-	templates := template.Must(template.ParseFS(templateFiles, "templates/*"))
-	render := func(name string, host Host) []byte {
-		var b bytes.Buffer
-		g.fail(templates.ExecuteTemplate(&b, name+".tmpl", struct {
-			Cluster
-			Host              Host
-			Hashes, Passwords map[string]string
-		}{g.Cluster, host, g.state.Hashes, g.passwords}))
-		return b.Bytes()
-	}
-	g.derive(usersFile, secret, render(usersFile, Host{}))
+	g.derive(usersFile, secret, g.render(usersFile, Host{}))
 	if g.Backup != "" && g.passwords["backup"] != "" {
-		g.derive(backupFile, secret, render(backupFile, Host{}))
+		g.derive(backupFile, secret, g.render(backupFile, Host{}))
 	}
 	for _, h := range g.Hosts {
-		g.derive(path.Join(h.Address, "cleat.conf"), public, render("cleat.conf", h))
-		g.derive(path.Join(h.Address, "routes.conf"), public, render("routes.conf", h))
-		g.derive(path.Join(h.Address, "install.sh"), executable, render("install.sh", h))
+		g.derive(path.Join(h.Address, "cleat.conf"), public, g.render("cleat.conf", h))
+		g.derive(path.Join(h.Address, "routes.conf"), public, g.render("routes.conf", h))
+		g.derive(path.Join(h.Address, "install.sh"), executable, g.render("install.sh", h))
 		g.copy(authorityFile, h.Address, public)
 		g.copy(usersFile, h.Address, secret)
 		g.copy(backupFile, h.Address, secret)
 	}
-	g.derive(path.Join(prometheusDir, "prometheus.yml"), public, render("prometheus.yml", Host{}))
+	g.derive(path.Join(prometheusDir, "prometheus.yml"), public, g.render("prometheus.yml", Host{}))
 	g.derive(path.Join(prometheusDir, "alerts.yml"), public, deploy.Alerts)
 	g.copy(authorityFile, prometheusDir, public)
 }

@@ -139,3 +139,12 @@ func TestBadInputWritesNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestEveryPlaceholderIsFilled(t *testing.T) {
+	all, _ := run(t, t.TempDir(), Options{Hosts: hosts, Backup: "/backup"}, time.Now())
+	for name, text := range all {
+		if name != "prometheus/alerts.yml" && strings.Contains(text, "{{") {
+			t.Errorf("%s:\n%s", name, text)
+		}
+	}
+}

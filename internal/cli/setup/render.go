@@ -1,0 +1,68 @@
+package setup
+
+import (
+	"embed"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+//go:embed templates
+var templateFiles embed.FS
+
+// render fills in a template's placeholders. A list or an optional line begins with its own line break.
+// It avoids text/template, which would stop the linker from dropping unused methods.
+func (g *generator) render(name string, h Host) []byte {
+	text, err := templateFiles.ReadFile("templates/" + name + ".tmpl")
+	g.fail(err)
+
+	const target = "\n          - \"%s\""
+	var job, unit, start, writable, env string
+	if g.Backup != "" {
+		job = "\n  - job_name: cleat-backup\n    static_configs:\n      - targets:" + g.eachHost(target, g.BackupPort())
+		unit = " cleat-backup"
+		start = "\nsystemctl enable --quiet cleat-backup\nsystemctl restart cleat-backup"
+	}
+	if g.BackupDir() {
+		writable = "\nwritable cleat-backup " + g.Backup
+	}
+	for _, variable := range slices.Sorted(maps.Keys(g.BackupEnv)) {
+		env += fmt.Sprintf("\n%s='%s'", variable, g.BackupEnv[variable])
+	}
+	return []byte(strings.NewReplacer(
+		"{{cluster}}", g.Name,
+		"{{server}}", h.Name,
+		"{{host}}", h.Address,
+		"{{data_dir}}", g.DataDir,
+		"{{listen}}", h.Listen(g.Port),
+		"{{advertise}}", h.At(g.Port),
+		"{{monitor_listen}}", h.Listen(g.MonitorPort()),
+		"{{route_listen}}", h.Listen(g.RoutePort()),
+		"{{route_advertise}}", h.At(g.RoutePort()),
+		"{{routes}}", g.eachHost("\n  \"nats://%s\"", g.RoutePort()),
+		"{{targets}}", g.eachHost(target, g.MonitorPort()),
+		"{{urls}}", g.URLs(),
+		"{{app_hash}}", g.state.Hashes["app"],
+		"{{admin_hash}}", g.state.Hashes["admin"],
+		"{{backup_hash}}", g.state.Hashes["backup"],
+		"{{backup_password}}", g.passwords["backup"],
+		"{{backup_target}}", g.Backup,
+		"{{backup_port}}", strconv.Itoa(g.BackupPort()),
+		"{{backup_env}}", env,
+		"{{backup_job}}", job,
+		"{{backup_unit}}", unit,
+		"{{backup_start}}", start,
+		"{{backup_writable}}", writable,
+	).Replace(string(text)))
+}
+
+// eachHost formats every host's address with the port, and concatenates the results.
+func (g *generator) eachHost(format string, port int) string {
+	var b strings.Builder
+	for _, h := range g.Hosts {
+		fmt.Fprintf(&b, format, h.At(port))
+	}
+	return b.String()
+}
