@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -37,6 +38,64 @@ func TestManyLocksOnOneConnection(t *testing.T) {
 	if n := r.nc.NumSubscriptions(); n != 1 {
 		t.Errorf("%d subscriptions are left", n)
 	}
+}
+
+// A claim takes several round trips, which together exceed a distant waiter's turn.
+func TestDistantWaiterIsNotStarved(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	near := must(cleatkv.Open(r.ctx, r.js, "B"))
+	ctx, cancel := context.WithCancel(r.ctx)
+	var group sync.WaitGroup
+	defer group.Wait()
+	defer cancel()
+	first := must(near.Lock(ctx, "lock"))
+	for range 3 {
+		group.Go(func() {
+			for ctx.Err() == nil {
+				if lock, err := near.Lock(ctx, "lock"); err == nil {
+					time.Sleep(time.Second)
+					check(lock.Unlock())
+				}
+			}
+		})
+	}
+	group.Go(func() {
+		defer cancel()
+		lock, err := r.b.Campaign(ctx, "lock", "distant")
+		if r.link.delay.Store(0); err != nil {
+			t.Error(err)
+			return
+		}
+		check(lock.Unlock())
+	})
+	r.until("the distant waiter has queued", func() bool { return strings.Contains(r.queue(), "distant") })
+	r.link.delay.Store(int64(250 * time.Millisecond))
+	check(first.Unlock())
+	<-ctx.Done()
+}
+
+func TestSkippedWaiterReturnsToTheFront(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	holder := must(r.b.Lock(r.ctx, "lock"))
+	next := make(chan *cleatkv.Lock)
+	go func() { next <- must(r.b.Campaign(r.ctx, "lock", "skipped")) }()
+	queued := func() bool { return strings.Contains(r.queue(), "skipped") }
+	r.until("the waiter has queued", queued)
+	must(r.js.PublishMsg(r.ctx, &nats.Msg{Subject: "$KV.B.lock._cleat.queue", Header: nats.Header{"KV-Operation": {"DEL"}}, Data: []byte(`["id later"]`)}))
+	if r.until("the waiter has queued again", queued); !strings.HasSuffix(r.queue(), `"id later"]`) {
+		t.Errorf("the queue is %s", r.queue())
+	}
+	check(holder.Unlock())
+	check((<-next).Unlock())
+}
+
+// queue returns the waiters for the key "lock" as JSON.
+func (r *rig) queue() string {
+	m, err := must(r.js.Stream(r.ctx, "KV_B")).GetLastMsgForSubject(r.ctx, "$KV.B.lock._cleat.queue")
+	if err != nil {
+		return ""
+	}
+	return string(m.Data)
 }
 
 func TestFenceRejectsAFormerHolder(t *testing.T) {

@@ -122,6 +122,7 @@ type link struct {
 	down  atomic.Bool  // dialing fails
 	sever atomic.Bool  // the next write is lost, and ends the connection
 	deaf  sync.RWMutex // while it is locked, nothing is received
+	delay atomic.Int64 // nanoseconds before each write
 }
 
 func (l *link) Dial(network, address string) (net.Conn, error) {
@@ -145,6 +146,7 @@ func (c linkConn) Read(b []byte) (int, error) {
 }
 
 func (c linkConn) Write(b []byte) (int, error) {
+	time.Sleep(time.Duration(c.link.delay.Load()))
 	if c.link.sever.Swap(false) {
 		return len(b), c.Close()
 	}

@@ -54,6 +54,7 @@ type contender struct {
 	start     time.Time
 	opened    time.Time // when the bucket's information was read
 	notBefore time.Time // a previous holder, whose guard this contender overwrote, may run until then
+	queued    bool      // it has had a place in the queue
 
 	unleased bool  // a lease cannot be used for this lock, so the holder renews the guard
 	lease    lease // zero unless this contender has a lease
@@ -248,10 +249,13 @@ func (c *contender) holder() string {
 func (c *contender) claim(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, c.js.Timeout())
 	defer cancel()
+	previous := c.currentGuard()
+	if err := c.reserve(ctx); err != nil {
+		return err
+	}
 	if err := c.obtainLease(ctx); err != nil {
 		return err
 	}
-	previous := c.currentGuard()
 	fresh := func() bool { return time.Since(c.renewed()) < c.TTL/2 }
 	err := c.writeGuard(ctx)
 	if err == nil {
@@ -274,6 +278,18 @@ func (c *contender) claim(ctx context.Context) error {
 		return ErrSlow
 	}
 	return err
+}
+
+// reserve takes the guard before the lease if others are waiting. A lease costs two round trips, so a distant or busy
+// contender would otherwise miss every turn. It replaces only the guard of a holder that is known to have stopped,
+// because a claim that fails early does not restore it.
+func (c *contender) reserve(ctx context.Context) error {
+	g := c.currentGuard()
+	stopped := g.ID == "" && c.guard.Revision != 0 || g.Leased && c.leaseExpired()
+	if c.unleased || !stopped || !slices.ContainsFunc(c.queue(), func(w string) bool { return w != c.waiter() }) {
+		return nil
+	}
+	return c.writeGuard(ctx)
 }
 
 func (c *contender) writeGuard(ctx context.Context) error {
@@ -333,14 +349,19 @@ func (c *contender) waiter() string {
 	return fmt.Sprintf("%s %.*s", c.id, waiterNameMax, strings.ToValidUTF8(string(c.Value), "?"))
 }
 
-// enqueue joins the queue.
+// enqueue joins the queue. A contender that was dropped from it has missed its turn, for example during a failover, and
+// returns to the front.
 func (c *contender) enqueue(ctx context.Context) {
 	c.editQueue(ctx, func(ids []string) []string {
 		if len(ids) >= queueMax || slices.Contains(ids, c.waiter()) {
 			return ids
 		}
+		if c.queued {
+			return slices.Insert(ids, 0, c.waiter())
+		}
 		return append(ids, c.waiter())
 	})
+	c.queued = c.queued || slices.Contains(c.queue(), c.waiter())
 }
 
 // editQueue adds or removes waiters in the lock's queue. It ignores failures, because the queue affects only the order
