@@ -3,7 +3,6 @@ package httpapi
 import (
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -11,20 +10,59 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// replacedHeaders are the NATS headers for which HTTP has its own means. Ignoring one would store something else than
-// the client has asked for.
-var replacedHeaders = []struct{ name, instead string }{
-	{header.TTL, "the parameter ttl"},
-	{api.HeaderMessage, "the parameter message"},
-	{header.ExpectedSubjectSeq, "If-Match"},
-	{header.ExpectedSeq, "a transaction"},
-	{header.ExpectedMsgID, "a transaction"},
-	{header.BatchID, "a transaction"},
-	{header.Operation, "DELETE or a transaction"},
-	{header.Rollup, "a purge in a transaction"},
+// conditionHeaders are the NATS conditions. The server evaluates them for a single write.
+var conditionHeaders = []string{header.ExpectedSubjectSeq, header.ExpectedSeq, header.ExpectedMsgID, header.ExpectedSubject}
+
+// refuseHeaders fails if the request has one of the headers, because ignoring it would store something else than the
+// client has asked for.
+func (c *call) refuseHeaders(instead string, names ...string) error {
+	for _, name := range names {
+		if c.r.Header.Get(name) != "" {
+			return failf(http.StatusBadRequest, "the header %s is not supported here: use %s", name, instead)
+		}
+	}
+	return nil
+}
+
+// copyHeaders adds the first value of each named request header to h, unless it is empty.
+func (c *call) copyHeaders(h nats.Header, names ...string) {
+	for _, name := range names {
+		if value := c.r.Header.Get(name); value != "" {
+			h.Set(name, value)
+		}
+	}
+}
+
+// keyHeader is writeHeader for a PUT or DELETE. The NATS headers for a TTL and a revision apply unless the request has
+// their HTTP equivalent.
+func (c *call) keyHeader(op kv.Operation, p preconditions) (nats.Header, error) {
+	h, err := c.writeHeader()
+	if err != nil {
+		return nil, err
+	}
+	if kv.OperationIn(c.r.Header.Get) != op {
+		if err := c.refuseHeaders("DELETE or a transaction", header.Operation); err != nil {
+			return nil, err
+		}
+	}
+	switch ttl := c.r.Header.Get(header.TTL); {
+	case ttl == "", ttl == "0", op != kv.Put, c.query.Has("ttl"):
+	case ttl != "never":
+		if err := c.setTTL(h, ttl); err != nil {
+			return nil, err
+		}
+	case c.bucket.Info.Config.MaxAge > 0:
+		h.Set(header.TTL, ttl)
+	}
+	if p.match.given || p.noneMatch.given {
+		return h, c.refuseHeaders("a transaction", header.ExpectedSeq, header.ExpectedMsgID, header.ExpectedSubject)
+	}
+	c.copyHeaders(h, conditionHeaders...)
+	return h, nil
 }
 
 // writeHeader returns the NATS headers for the request's headers and its parameters ttl and message.
@@ -32,20 +70,13 @@ func (c *call) writeHeader() (nats.Header, error) {
 	if c.bucket.Info.Config.Mirror != nil && len(c.query) > 0 { // Whether the write would honor them depends on the origin's settings.
 		return nil, failf(http.StatusBadRequest, "bucket %s is a mirror: send a write with ttl or message to its origin", c.bucket.Name)
 	}
-	for _, r := range replacedHeaders {
-		if c.r.Header.Get(r.name) != "" {
-			return nil, failf(http.StatusBadRequest, "the header %s is not supported: use %s", r.name, r.instead)
-		}
+	if err := c.refuseHeaders("the steps of a transaction", header.BatchID, header.Rollup); err != nil {
+		return nil, err
 	}
 	h := nats.Header{}
-	for _, name := range []string{header.MsgID, api.HeaderLease} {
-		switch values := c.r.Header.Values(name); {
-		case len(values) == 0:
-		case len(values) > 1 || strings.TrimSpace(values[0]) == "": // Usually a shell variable that was not set.
-			return nil, failf(http.StatusBadRequest, "the header %s is empty or repeated", name)
-		default:
-			h.Set(name, values[0])
-		}
+	c.copyHeaders(h, header.MsgID, api.HeaderLease)
+	if text := c.r.Header.Get(api.HeaderMessage); api.ValidMessage(text) && utf8.ValidString(text) {
+		c.copyHeaders(h, api.HeaderMessage)
 	}
 	if c.query.Has("ttl") {
 		if err := c.setTTL(h, c.query.Get("ttl")); err != nil {

@@ -85,7 +85,7 @@ func (c *call) write(e *natskv.Entry) error {
 	if err != nil {
 		return err
 	}
-	if e.Header, err = c.writeHeader(); err != nil {
+	if e.Header, err = c.keyHeader(e.Operation, p); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, c.h.Timeout)

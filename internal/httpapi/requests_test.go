@@ -87,3 +87,26 @@ func TestListValues(t *testing.T) {
 	s.want(200, `"encoding":"text","value":""}],"next":"a"}`, "GET B?values=true&limit=1")
 	s.want(200, `"encoding":"base64","value":"/w=="}]}`, "GET B?values=true&after=a")
 }
+
+// A NATS header is honored or redundant. It is refused only if the write would not do what it says.
+func TestNATSHeaders(t *testing.T) {
+	s := newSite(t, "")
+	const expected = "Nats-Expected-Last-Subject-Sequence: "
+	s.want(200, `"revision":1`, "PUT B/a 1", "Nats-Msg-Id: ", "Cleat-Lease: ", "Cleat-Message: why", "Nats-TTL: never", "KV-Operation: PUT")
+	s.want(200, `"revision":2`, "PUT B/a 2", expected+"1")
+	s.want(412, "", "PUT B/a 3", expected+"1")
+	s.want(200, `"revision":3`, "PUT B/a 3", expected+"2", `If-Match: "2"`)
+	s.want(400, "does not allow a TTL", "PUT B/a 4", "Nats-TTL: 5s")
+	s.want(400, "KV-Operation", "DELETE B/a", "KV-Operation: PURGE")
+	s.want(400, "fields of a step", txn("delete a"), expected+"1")
+	s.want(200, `"revision":4`, "DELETE B/a", "KV-Operation: DEL", "Nats-TTL: 5s")
+
+	must(s.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "A", LimitMarkerTTL: time.Minute}))
+	for request, want := range map[string]string{"PUT A/a 1": "1h0m0s", "PUT A/a?ttl=2h 1": "2h0m0s"} {
+		s.want(200, "", request, "Nats-TTL: 1h")
+		m := must(must(s.js.Stream(t.Context(), "KV_A")).GetLastMsgForSubject(t.Context(), "$KV.A.a"))
+		if got := m.Header.Get("Nats-TTL"); got != want {
+			t.Errorf("%s: the TTL is %q, want %q", request, got, want)
+		}
+	}
+}

@@ -70,6 +70,9 @@ func (c *call) readTxn() (ops []natskv.Op, changes int, err error) {
 	if p, _ := c.preconditions(); p.match.given || p.noneMatch.given {
 		return nil, 0, failf(http.StatusBadRequest, "a transaction takes no If-Match or If-None-Match: set revision or absent in its steps")
 	}
+	if err := c.refuseHeaders("the fields of a step", append([]string{header.TTL, header.Operation}, conditionHeaders...)...); err != nil {
+		return nil, 0, err
+	}
 	common, err := c.writeHeader()
 	if err != nil {
 		return nil, 0, err

@@ -79,8 +79,6 @@ func TestRetriesWithMessageID(t *testing.T) {
 		s.want(200, result, txn(`check a "absent":true`, `put a "value":"last"`, "delete b"), "Nats-Msg-Id: txn")
 	}
 	s.want(412, "at revision 4", "PUT B/a 2", "Nats-Msg-Id: new", `If-Match: "1"`)
-	s.want(400, "empty", "PUT B/a 2", "Nats-Msg-Id: ")
-	s.want(400, "If-Match", "PUT B/a 2", "Nats-Expected-Last-Subject-Sequence: 1")
 	s.want(200, "last", "GET B/a")
 }
 
