@@ -107,6 +107,10 @@ type StreamInfoRequest struct {
 	KeyCounts      bool   `json:"key_counts,omitempty"` // cleat only; asks for StreamInfo.KeyCounts
 }
 
+// HeaderGettable, with any value, asks STREAM.INFO of a bucket which keys the user may get. The reply has the same header
+// with a subject.Scope. It is a hint that lets a client skip an optional read instead of causing a permission violation.
+const HeaderGettable = "Cleat-Gettable"
+
 // StreamInfoResponse answers STREAM.INFO.
 type StreamInfoResponse struct {
 	Header

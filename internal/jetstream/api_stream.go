@@ -146,6 +146,9 @@ func (c streamCall) info() {
 	if !c.decodeOptional(&req) {
 		return
 	}
+	if c.via == nil && c.head == nil {
+		c.head = c.by.GettableHeader(&c.request)
+	}
 	if cs := c.find(c.name()); cs != nil {
 		c.informed(cs, &req)
 	}

@@ -36,15 +36,33 @@ type Bucket struct {
 
 // Open looks up a bucket. Writes to a mirror go to its origin.
 func Open(ctx context.Context, js jetstream.JetStream, name string) (*Bucket, error) {
+	a := APIOf(js)
+	return a.open(ctx, name, a.exchange)
+}
+
+// OpenWithGettable is Open, and also returns the value of api.HeaderGettable, or "" if the server sends none.
+func OpenWithGettable(ctx context.Context, js jetstream.JetStream, name string) (b *Bucket, gettable string, err error) {
+	a := APIOf(js)
+	b, err = a.open(ctx, name, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
+		ask := nats.Header{api.HeaderGettable: {"1"}}
+		m, err := a.conn.requestQuick(ctx, &nats.Msg{Subject: a.Prefix() + subject, Header: ask, Data: body})
+		if err == nil {
+			gettable = m.Header.Get(api.HeaderGettable)
+		}
+		return m, err
+	})
+	return b, gettable, err
+}
+
+func (a API) open(ctx context.Context, name string, exchange func(context.Context, string, []byte) (*nats.Msg, error)) (*Bucket, error) {
 	if !kv.ValidBucket(name) {
 		return nil, jetstream.ErrInvalidBucketName
 	}
-	a := APIOf(js)
 	var info struct {
 		jetstream.StreamInfo
 		History *api.History `json:"cleat_history"`
 	}
-	err := a.Request(ctx, "STREAM.INFO."+kv.StreamName(name), nil, &info)
+	err := a.call(ctx, "STREAM.INFO."+kv.StreamName(name), nil, &info, exchange)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil, jetstream.ErrBucketNotFound
 	} else if err != nil {

@@ -19,6 +19,7 @@ import (
 var (
 	ErrForeignOrigin = &Kind{ClassUnsupported, "the mirror's origin is in another domain or account"}
 	ErrAtomicDenied  = &Kind{ClassDenied, "the user may not enable transactions"}
+	ErrCheckDenied   = &Kind{ClassDenied, "the user may not read a checked key"}
 )
 
 // Op is one step of a transaction. A key's conditions must come before or with its first write.
@@ -67,9 +68,18 @@ func (b *Bucket) Commit(ctx context.Context, ops []Op) (revision uint64, err err
 	case !Denied(err):
 		return revision, err
 	case !slices.ContainsFunc(ops, writes):
-		return b.checkByReading(ctx, ops)
+		revision, err = b.checkByReading(ctx, ops)
+	default:
+		unreadable := b.unreadable(ctx, ops)
+		if unreadable == nil {
+			return 0, err
+		}
+		err = unreadable
 	}
-	return 0, cmp.Or(b.unreadable(ctx, ops), err)
+	if Denied(err) && b.reportsHistory {
+		err = ErrCheckDenied.Errorf("%w", err)
+	}
+	return revision, err
 }
 
 // batchLengthMax is the server's limit on the writes in a batch. Older servers apply it to all messages.

@@ -33,6 +33,20 @@ func (b *Bucket) commitStandard(ctx context.Context, ops []Op) (revision uint64,
 	return b.commit(ctx, batch)
 }
 
+// CommitWithCarriedChecks repeats a Commit that failed with ErrCheckDenied. It sends each check as the standard condition
+// of a write, for which the server does not require permission to read.
+func (b *Bucket) CommitWithCarriedChecks(ctx context.Context, ops []Op) (uint64, error) {
+	ops, err := b.resolveAbsent(ctx, ops)
+	if err != nil {
+		return 0, err
+	}
+	revision, err := b.commit(ctx, standardMembers(ops))
+	if HasCode(err, api.ErrAtomicDisabled.ErrCode) {
+		return b.commitStandard(ctx, ops)
+	}
+	return revision, err
+}
+
 // allowAtomic enables atomic batches on the bucket if necessary.
 func (b *Bucket) allowAtomic(ctx context.Context) error {
 	now, err := b.Reopen(ctx)

@@ -27,16 +27,22 @@ type overwrite struct {
 	header nats.Header
 }
 
-// readPriors fills in the entries that puts are about to replace. It stops at the first error, such as a denial.
-func (c Client) readPriors(ctx context.Context, b *natskv.Bucket, puts []overwrite) {
-	if c.Warn == nil || len(puts) == 0 {
+// readPriors fills in the entries that puts are about to replace. It reads only keys that the server has reported as
+// gettable, so that a write-only user causes no permission violation. It stops at the first error.
+func (w *Writer) readPriors(ctx context.Context, puts []overwrite) {
+	c, b := w.client, w.bucket
+	if c.Warn == nil || len(puts) == 0 || w.gettable == "" {
 		return
 	}
+	gettable := w.gettable.Matcher()
 	c.Tolerate(".GET." + b.Info.Config.Name) // Otherwise a write that times out would be reported as denied.
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout/priorShare)
 	defer cancel()
 	read := func(puts []overwrite) {
 		for i := 0; i < len(puts) && ctx.Err() == nil; i++ {
+			if !gettable(b.ReadSubject(puts[i].prior.Key)) {
+				continue
+			}
 			if e, err := b.Last(ctx, puts[i].prior.Key); err != nil {
 				cancel()
 			} else {
@@ -44,7 +50,7 @@ func (c Client) readPriors(ctx context.Context, b *natskv.Bucket, puts []overwri
 			}
 		}
 	}
-	read(puts[:1]) // Alone, so that a user who may not read causes one permission violation.
+	read(puts[:1]) // Alone, because a leaf node may deny what its hub has reported as gettable.
 	var readers sync.WaitGroup
 	for share := range slices.Chunk(puts[1:], len(puts)/writersMax+1) {
 		readers.Go(func() { read(share) })

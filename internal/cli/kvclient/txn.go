@@ -42,8 +42,11 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 			puts = append(puts, overwrite{natskv.Entry{Key: op.Key}, op.Header})
 		}
 	}
-	c.readPriors(ctx, b, puts)
+	store.readPriors(ctx, puts)
 	revision, err := b.Commit(ctx, ops)
+	if errors.Is(err, natskv.ErrCheckDenied) {
+		revision, err = b.CommitWithCarriedChecks(ctx, ops)
+	}
 	switch {
 	case natskv.Conflict(err):
 		return nil, explainTransaction(ctx, b, steps, err)

@@ -9,7 +9,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/embedded"
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -98,6 +100,51 @@ func TestPutWarnsOfAnotherLease(t *testing.T) {
 		_, err = w.Put(b.ctx, "k", nil)
 		if b.check(err); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("lease %q: the warning is %q, want %q", c.lease, got, c.want)
+		}
+	}
+}
+
+func TestWriteOnlyUsers(t *testing.T) {
+	b := startRetained(t, "memory", embedded.WithConfig(`no_auth_user: admin
+	authorization { users: [
+		{ user: admin, password: pw }
+		{ user: granted, password: pw, kv: [{ bucket: B, allow: [write] }, { bucket: B, keys: [open], allow: [read] }] }
+		{ user: listed, password: pw, permissions: { publish: ["$KV.B.>", "$JS.API.STREAM.INFO.KV_B", "$JS.API.DIRECT.GET.KV_B.$KV.B.open"] } }
+	] }`))
+	lease, err := b.API().GrantLease(b.ctx, "B", time.Hour)
+	b.check(err)
+	b.Lease = lease.ID
+	put := func(c Client, key string) uint64 {
+		w, err := c.Writable(b.ctx, "B")
+		b.check(err)
+		revision, err := w.Put(b.ctx, key, nil)
+		b.check(err)
+		return revision
+	}
+	for _, user := range []string{"granted", "listed"} {
+		nc, err := nats.Connect(b.server.URL(), nats.UserInfo(user, "pw"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+		b.check(err)
+		t.Cleanup(nc.Close)
+		js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
+		b.check(err)
+		warned := false
+		c := Client{Session: &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: js, Timeout: time.Minute}, Warn: func(string) { warned = true }}
+		revision := put(c, "secret")
+		if n := nc.Stats().OutMsgs; n != 2 || nc.LastError() != nil {
+			t.Errorf("%s: a put took %d requests; last error: %v", user, n, nc.LastError())
+		}
+		put(b.Client, "open")
+		if put(c, "open"); !warned {
+			t.Errorf("%s: no warning for a readable key", user)
+		}
+		for _, writes := range []string{"", "put other 1"} {
+			for _, expected := range []uint64{revision, revision + 1} {
+				steps, err := ParseTransaction(fmt.Appendf(nil, "check secret %d\n%s", expected, writes))
+				b.check(err)
+				if _, err = c.Transact(b.ctx, "B", steps); expected == revision && err != nil || expected != revision && !natskv.Conflict(err) {
+					t.Errorf("%s: check for revision %d at %d with %q: %v", user, expected, revision, writes, err)
+				}
+			}
 		}
 	}
 }

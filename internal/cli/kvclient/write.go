@@ -11,22 +11,24 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Writer writes keys with its client's Message, Lease and TTL.
 type Writer struct {
-	client Client
-	bucket *natskv.Bucket
+	client   Client
+	bucket   *natskv.Bucket
+	gettable subject.Scope // the keys that the user may get; empty if the server does not report them
 }
 
 // Writable opens a bucket for writes.
 func (c Client) Writable(ctx context.Context, bucket string) (*Writer, error) {
-	b, err := natskv.Open(ctx, c.JS, bucket)
+	b, gettable, err := natskv.OpenWithGettable(ctx, c.JS, bucket)
 	if err != nil {
 		return nil, err
 	}
-	return &Writer{c, b}, c.CheckMessage(b)
+	return &Writer{c, b, subject.Scope(gettable)}, c.CheckMessage(b)
 }
 
 // CheckMessage fails if the user gave a change message (c.Message) but the bucket is not audited, so its history would
@@ -107,7 +109,7 @@ func (w *Writer) write(ctx context.Context, e natskv.Entry, expected *uint64) (u
 	}
 	puts := []overwrite{{natskv.Entry{Key: e.Key}, w.client.header()}}
 	if expected == nil || *expected != 0 {
-		w.client.readPriors(ctx, w.bucket, puts)
+		w.readPriors(ctx, puts)
 	}
 	revision, err := w.send(ctx, e, expected)
 	if err == nil {
