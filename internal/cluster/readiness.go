@@ -138,6 +138,9 @@ func (c *Cluster) MetaHealthy() error {
 	select {
 	case <-c.Formed():
 	default:
+		if why := c.joiner.WaitingFor(); why != "" && c.opts.Route.ExplicitBootstrap {
+			return fmt.Errorf("%w%s; %s", errNoMetaLeader, c.ConnectionErrors(), why)
+		}
 		return fmt.Errorf("%w%s", errNoMetaLeader, c.ConnectionErrors())
 	}
 	if d := c.Log.SyncAge(); d > stallMax {

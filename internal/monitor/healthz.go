@@ -35,12 +35,13 @@ type HealthzQuery struct {
 
 func parseHealthzQuery(values url.Values) (HealthzQuery, error) {
 	q := queryReader{values: values}
+	const remotes = "leaf-remotes-connected" // It needs no value, because a probe that ignored it would always pass.
 	old := q.flag("js-enabled")
 	h := HealthzQuery{Details: q.flag("details"), HealthQuery: HealthQuery{
 		EnabledOnly: q.flag("js-enabled-only") || old,
 		ServerOnly:  q.flag("js-server-only"),
 		MetaOnly:    q.flag("js-meta-only"),
-		LeafRemotes: q.flag("leaf-remotes-connected"),
+		LeafRemotes: q.flag(remotes) || values.Has(remotes) && values.Get(remotes) == "",
 		Operators:   q.flag("operators-valid"),
 		Account:     values.Get("account"),
 		Stream:      values.Get("stream"),
