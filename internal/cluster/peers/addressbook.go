@@ -100,6 +100,9 @@ func (b *addressBook) receive(from uint64, payload []byte) error {
 func (b *addressBook) run() {
 	for range loop.Every(b.peers.host.Ctx, addressesEvery, b.wake) {
 		if h := b.peers.host; h.Identity().Blank() && !h.Options.MessagesOnly {
+			for _, address := range b.peers.Seeds() { // A reload may have added some.
+				b.peers.Transport.Dial(address)
+			}
 			b.dialMessagesOnly() // Package bootstrap decides which other servers an uninitialized one dials.
 			// Share addresses even before this server has joined. It may be the only link between the members, and they
 			// cannot admit it until they have found each other and elected a leader.
