@@ -58,7 +58,7 @@ lint: ## Formatting and static analysis.
 	cd bench && go run $(GOLANGCI) run .
 
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
-	CGO_ENABLED=1 go run ./test/run -race -trimpath -short -vet=off -timeout 40m $(RACE)
+	CGO_ENABLED=1 go run ./test/run -race -trimpath -tags pebblegozstd -short -vet=off -timeout 40m $(RACE)
 
 cores: build ## Clusters whose servers have eight processors, and so several shards for each account.
 	GOMAXPROCS=8 CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p 1 -parallel 4 -count=1 -short -vet=off -tags invariants \

@@ -141,11 +141,12 @@ func (s *server) all(subj, data string) (ms []message) {
 }
 
 var (
-	anyTime   = regexp.MustCompile(`20\d\d-\d\d-\d\dT[0-9:.]+Z|\b\d{19}\b`) // The second is what is left of 70 years.
-	jsonBreak = regexp.MustCompile(`"(config|created|state|limits|api)":`)
+	anyTime      = regexp.MustCompile(`20\d\d-\d\d-\d\dT[0-9:.]+Z|\b\d{19}\b`) // The second is what is left of 70 years.
+	firstHistory = regexp.MustCompile(`,"cleat_history":\{"id":"\w+","cause":"create","time":"TIME","branch":0\}`)
+	jsonBreak    = regexp.MustCompile(`"(config|created|state|limits|api)":`)
 )
 
-// String shows a message with times masked.
+// String shows a message with times masked, and without the history that follows from the creation time.
 func (m message) String() string {
 	var b strings.Builder
 	if m.header != "" {
@@ -157,7 +158,7 @@ func (m message) String() string {
 		b.WriteString(jsonBreak.ReplaceAllString(data, "\n  $0"))
 		b.WriteString("\n")
 	}
-	return anyTime.ReplaceAllString(b.String(), "TIME")
+	return firstHistory.ReplaceAllString(anyTime.ReplaceAllString(b.String(), "TIME"), "")
 }
 
 // TestRequests replays requests and compares the answers, byte for byte but for times.
