@@ -113,7 +113,7 @@ func (c *testCluster) stop(i int) {
 
 func (c *testCluster) connect(i int, options ...nats.Option) (*nats.Conn, jetstream.JetStream) {
 	c.t.Helper()
-	nc, err := nats.Connect(fmt.Sprintf("nats://10.0.0.%d:4222", i), append(options, nats.SetCustomDialer(dialer{c.wires}), nats.NoReconnect())...)
+	nc, err := nats.Connect(fmt.Sprintf("nats://10.0.0.%d:4222", i), append([]nats.Option{nats.SetCustomDialer(dialer{c.wires}), nats.NoReconnect()}, options...)...)
 	if err != nil {
 		c.t.Fatal(err)
 	}

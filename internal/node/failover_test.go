@@ -1,8 +1,10 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"testing"
@@ -102,18 +104,23 @@ func TestCutOffServerDismissesRequesters(t *testing.T) {
 // rawWatch creates the consumer of a watch, which delivers to an inbox that outlives the connection.
 func (c leaseCluster) rawWatch(i int, bucket string) (*nats.Conn, *nats.Subscription) {
 	nc, sub := c.resubscribe(i, nats.NewInbox())
-	js, err := jetstream.New(nc)
-	c.check(err)
-	_, err = js.CreatePushConsumer(c.t.Context(), "KV_"+bucket, jetstream.ConsumerConfig{DeliverSubject: sub.Subject,
-		AckPolicy: jetstream.AckNonePolicy, MaxDeliver: 1, FlowControl: true, IdleHeartbeat: time.Second, MemoryStorage: true, Replicas: 1})
-	c.check(err)
+	c.createWatcher(nc, sub, bucket, ">")
 	c.expectNext(sub, "1 old")
 	c.expectNext(sub, "Idle Heartbeat")
 	return nc, sub
 }
 
-func (c leaseCluster) resubscribe(i int, inbox string) (*nats.Conn, *nats.Subscription) {
-	nc, _ := c.connect(i)
+func (c leaseCluster) createWatcher(nc *nats.Conn, sub *nats.Subscription, bucket, filter string) {
+	js, err := jetstream.New(nc)
+	c.check(err)
+	_, err = js.CreatePushConsumer(c.t.Context(), "KV_"+bucket, jetstream.ConsumerConfig{DeliverSubject: sub.Subject,
+		FilterSubject: "$KV." + bucket + "." + filter,
+		AckPolicy:     jetstream.AckNonePolicy, MaxDeliver: 1, FlowControl: true, IdleHeartbeat: time.Second, MemoryStorage: true, Replicas: 1})
+	c.check(err)
+}
+
+func (c leaseCluster) resubscribe(i int, inbox string, options ...nats.Option) (*nats.Conn, *nats.Subscription) {
+	nc, _ := c.connect(i, options...)
 	sub, err := nc.SubscribeSync(inbox)
 	c.check(err)
 	return nc, sub
@@ -199,6 +206,82 @@ func TestNoHeartbeatHidesLostDeliveries(t *testing.T) {
 					c.expectNext(sub, "Idle Heartbeat")
 				}
 			})
+		})
+	}
+}
+
+// A server without a replica recognizes a watcher that has moved to it without a request.
+func TestMovedWatcherIsDismissed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newPartitionableCluster(t, "")
+		defer c.partition.heal()
+		nc, sub := c.rawWatch(3, "ON3")
+		nc.Close()
+		nc, sub = c.resubscribe(1, sub.Subject)
+		c.expectNext(sub, "1 old")
+		c.partition.set(1)
+		if time.Sleep(6 * time.Second); nc.IsConnected() {
+			t.Error("the watcher is still connected to the cut-off server")
+		}
+	})
+}
+
+// hookedConn wraps a client's dialer and its one connection, and passes each write through a function.
+type hookedConn struct {
+	net.Conn
+	dialer nats.CustomDialer
+	hook   func([]byte) []byte
+}
+
+func onWrite(hook func([]byte) []byte) nats.Option {
+	return func(o *nats.Options) error {
+		o.CustomDialer = hookedConn{dialer: o.CustomDialer, hook: hook}
+		return nil
+	}
+}
+
+func (c hookedConn) Dial(network, address string) (_ net.Conn, err error) {
+	c.Conn, err = c.dialer.Dial(network, address)
+	return c, err
+}
+
+func (c hookedConn) Write(b []byte) (int, error) {
+	_, err := c.Conn.Write(c.hook(b))
+	return len(b), err
+}
+
+// A JavaScript watcher without an entry must have no reason to replace its consumer during an outage.
+func TestEmptyJavaScriptWatcherOutlastsOutage(t *testing.T) {
+	javaScript := onWrite(func(b []byte) []byte { return bytes.Replace(b, []byte(`"lang":"go"`), []byte(`"lang":"nats.js"`), 1) })
+	for _, bucket := range []string{"B", "ON3"} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newPartitionableCluster(t, "")
+			defer c.partition.heal()
+			nc, sub := c.resubscribe(1, nats.NewInbox(), javaScript)
+			c.createWatcher(nc, sub, bucket, "later")
+			c.expectNext(sub, "Idle Heartbeat")
+			next := func() *nats.Msg {
+				for ctx := c.timeout(9 * time.Second); ; nc, sub = c.resubscribe(1, sub.Subject, javaScript) {
+					if m, err := sub.NextMsgWithContext(ctx); err == nil {
+						return m
+					} else if ctx.Err() != nil {
+						t.Fatalf("%s: the watcher receives nothing", bucket)
+					}
+				}
+			}
+			c.partition.set(1)
+			for cut := time.Now(); time.Since(cut) < 30*time.Second; {
+				if got := next().Header.Get("Description"); got != "FlowControl Request" && time.Since(cut) > 2*time.Second {
+					t.Fatalf("%s: the watcher received %q during the partition", bucket, got)
+				}
+			}
+			c.check(c.ask(3, &nats.Msg{Subject: "$KV." + bucket + ".later", Data: []byte("new")}, new(struct{})))
+			c.partition.heal()
+			for healed := time.Now(); string(next().Data) != "new"; {
+				if time.Since(healed) > 15*time.Second {
+					t.Fatalf("%s: the watcher missed the change", bucket)
+				}
+			}
 		})
 	}
 }

@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"encoding/json"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,8 +20,8 @@ import (
 // failover recreates the consumers of watchers after their server is lost.
 //
 // A watcher's consumer lives in the memory of one server. Its client would notice the loss only through missed
-// heartbeats, which takes some clients a minute. Each server therefore announces its watchers to the stream's other
-// replicas and saves them in a file for its own restart. When a server is lost, its watchers are recreated once their
+// heartbeats, which takes some clients a minute. Each server therefore announces its watchers to its peers (see
+// audience) and saves them in a file for its own restart. When a server is lost, its watchers are recreated once their
 // clients are subscribed again: by the client's new server if that has a replica, otherwise by the stream's leader.
 // The leader may have started after the announcement, so the other servers pass lost watchers on to it.
 //
@@ -62,6 +63,8 @@ type Cluster interface {
 	Stream(account, name string) *cluster.Stream
 
 	ServerID() uint64
+	PeerIDs() []uint64
+	LacksJetStream(server uint64) bool
 	Reachable(server uint64) bool
 	WatchPeers(func(server uint64, name string, up bool))
 	Handle(kind peer.Kind, receive func(from uint64, payload []byte) error)
@@ -178,6 +181,7 @@ func (f *failover) start() {
 	panics.Run(f.svc.opts.Logger, "loading watchers", f.load)
 	f.group.Go(f.run)
 	f.group.Go(f.saveLoop)
+	f.group.Go(f.keepAliveLoop)
 }
 
 func (f *failover) close() {
@@ -227,7 +231,7 @@ func (f *failover) updated(c *Consumer) {
 	}
 }
 
-// announceNow sends the current state of a local watcher to the stream's other replicas, so that they can recreate it
+// announceNow sends the current state of a local watcher to its audience, so that it can be recreated
 // if this server fails.
 func (f *failover) announceNow(c *Consumer) {
 	if f == nil {
@@ -311,7 +315,7 @@ func (f *failover) forget(k watcherKey) {
 }
 
 func (f *failover) remember(k watcherKey, w *remoteWatcher) {
-	if f.svc != nil {
+	if f.cluster != nil && f.mayReplicate(k) {
 		f.svc.budget.Watched(changelog.Name{Account: k.account, Stream: k.stream})
 	}
 	if old := f.remote[k]; old != nil && old.standby != nil && w.Pull != nil {
@@ -324,6 +328,12 @@ func (f *failover) remember(k watcherKey, w *remoteWatcher) {
 		f.byStream.add(k, w)
 		f.ensureStandby(k, w)
 	}
+}
+
+// mayReplicate reports whether this server has a replica of a watcher's stream, or does not know the stream yet.
+func (f *failover) mayReplicate(k watcherKey) bool {
+	cs := f.cluster.Stream(k.account, k.stream)
+	return cs == nil || slices.Contains(cs.Servers(), f.cluster.ServerID())
 }
 
 func (f *failover) rememberLost(k watcherKey, w *remoteWatcher) {

@@ -56,38 +56,50 @@ func (f *failover) sendUpdates(now int64) {
 		if e.lost { // The state is included for servers that got their replica after the announcement.
 			u = watcherUpdate{Lost: []string{e.consumer.name}, Orphans: stateOf(e.consumer)}
 		}
-		f.sendFor(e.consumer.set.group, u, f.otherReplicas(e.consumer.set.group))
+		f.sendFor(e.consumer.set.group, u, f.serversOf(audienceOf(e.consumer)))
 	}
 }
 
-// announce sends the state of local watchers to the other replicas of their streams. A list of servers, if given,
-// limits the recipients.
+// announce sends the state of local watchers to their audiences. A list of servers, if given, limits the recipients.
 func (f *failover) announce(watchers []*Consumer, only []uint64) {
-	states := make(map[Group][]watcherState)
-	send := func(g Group) {
-		to := f.otherReplicas(g)
+	states := make(map[audience][]watcherState)
+	send := func(a audience) {
+		to := f.serversOf(a)
 		if only != nil {
 			to = slices.DeleteFunc(to, func(id uint64) bool { return !slices.Contains(only, id) })
 		}
-		f.sendFor(g, watcherUpdate{Active: states[g]}, to)
-		delete(states, g)
+		f.sendFor(a.group, watcherUpdate{Active: states[a]}, to)
+		delete(states, a)
 	}
 	for _, c := range watchers {
-		g := c.set.group
+		a := audienceOf(c)
 		if c.set.Get(c.name) != c {
 			continue // It has ended meanwhile.
 		}
-		if states[g] = append(states[g], stateOf(c)...); len(states[g]) == updateMax {
-			send(g)
+		if states[a] = append(states[a], stateOf(c)...); len(states[a]) == updateMax {
+			send(a)
 		}
 	}
-	for g := range states { // order: frames of different streams
-		send(g)
+	for a := range states { // order: frames of different watchers
+		send(a)
 	}
 }
 
-func (f *failover) otherReplicas(g Group) []uint64 {
-	return slices.DeleteFunc(slices.Clone(g.Servers()), func(id uint64) bool { return id == f.cluster.ServerID() })
+// audience identifies the servers that must know a watcher. The stream's replicas need it for a failover. The client of
+// a push watcher can also move to any other server without sending a request, and that server must recognize it in
+// order to disconnect it during a partition.
+type audience struct {
+	group      Group
+	allServers bool
+}
+
+func audienceOf(c *Consumer) audience { return audience{c.set.group, c.pushWatcher} }
+
+func (f *failover) serversOf(a audience) []uint64 {
+	if a.allServers {
+		return slices.DeleteFunc(f.cluster.PeerIDs(), f.cluster.LacksJetStream)
+	}
+	return slices.DeleteFunc(slices.Clone(a.group.Servers()), func(id uint64) bool { return id == f.cluster.ServerID() })
 }
 
 func (f *failover) sendFor(g Group, u watcherUpdate, to []uint64) {
