@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"sync"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -27,6 +28,7 @@ type Tx struct {
 	bucket  *Bucket
 	message string
 	reads   map[string]*natskv.Entry
+	fetched map[string]*natskv.Entry // see prefetch; an entry counts as read only once it is asked for
 	writes  []natskv.Op
 	written map[string]int // by key, the index in writes
 	err     error
@@ -88,12 +90,41 @@ func (tx *Tx) note(action string, err error) { tx.err = cmp.Or(tx.err, failed(ac
 
 func (tx *Tx) read(key string) (*natskv.Entry, error) {
 	if tx.note("get", checkKey(key)); tx.err == nil && tx.reads[key] == nil {
+		if e := tx.fetched[key]; e != nil {
+			tx.reads[key] = e
+			return e, nil
+		}
 		e, err := tx.bucket.last(tx.ctx, key)
 		if tx.note("get "+key, err); err == nil {
 			tx.reads[key] = e
 		}
 	}
 	return tx.reads[key], tx.err
+}
+
+// prefetchMax bounds the concurrent requests of prefetch.
+const prefetchMax = 32
+
+// prefetch reads keys concurrently. It ignores errors, because read repeats the request if the key is needed.
+func (tx *Tx) prefetch(keys []string) {
+	tx.fetched = make(map[string]*natskv.Entry, len(keys))
+	var mu sync.Mutex
+	for some := range slices.Chunk(keys, prefetchMax) {
+		var requests sync.WaitGroup
+		want := len(tx.fetched) + len(some)
+		for _, key := range some {
+			requests.Go(func() {
+				if e, err := tx.bucket.core.Last(tx.ctx, key); err == nil {
+					mu.Lock()
+					defer mu.Unlock()
+					tx.fetched[key] = e
+				}
+			})
+		}
+		if requests.Wait(); len(tx.fetched) < want {
+			return
+		}
+	}
 }
 
 func (tx *Tx) write(op natskv.Op) {

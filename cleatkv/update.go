@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -13,8 +15,9 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
-// The longest pause after a conflict doubles from backoffMin to backoffMax. The actual pause is random.
-const backoffMin, backoffMax = 2 * time.Millisecond, 250 * time.Millisecond
+// The longest pause after a conflict doubles from backoffMin, and starts over after backoffSteps conflicts. If it stayed
+// at its maximum, the caller that has waited longest would get the fewest attempts. The actual pause is random.
+const backoffMin, backoffSteps = 2 * time.Millisecond, 8
 
 var (
 	errChanged      = &natskv.Kind{Class: natskv.ClassConflict, Text: "a key changed after it was read"}
@@ -39,13 +42,20 @@ func (b *Bucket) Update(ctx context.Context, fn func(*Tx) error, options ...Upda
 	if err != nil {
 		return failed("update", err)
 	}
-	for backoff := backoffMin; ; backoff = min(2*backoff, backoffMax) {
+	var keys []string // that the previous attempt read
+	for attempt := 0; ; attempt++ {
 		tx := &Tx{ctx: ctx, bucket: origin, message: s.message, reads: map[string]*natskv.Entry{}, written: map[string]int{}}
+		// A transaction starves if its reads take longer than the gaps between a competitor's commits, so a retry makes
+		// them in one round trip. Only every other retry does, because a slow fn may read its contended key last.
+		if attempt%2 == 1 && len(keys) > 1 {
+			tx.prefetch(keys)
+		}
 		result, err := tx.run(fn, s.fences)
 		if !errors.Is(err, ErrConflict) {
 			return cmp.Or(err, result)
 		}
-		if !loop.Sleep(ctx, rand.N(backoff)) {
+		keys = slices.Sorted(maps.Keys(tx.reads))
+		if !loop.Sleep(ctx, rand.N(backoffMin<<(attempt%backoffSteps))) {
 			return fmt.Errorf("%w: %w", err, ctx.Err())
 		}
 	}

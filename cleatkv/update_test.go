@@ -150,3 +150,25 @@ func TestLostRequestDoesNotWaitForItsTimeout(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A competitor commits whenever the function waits for a read, as one with a faster connection does.
+func TestSlowReaderDoesNotStarve(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	runs := 0
+	check(r.b.Update(r.ctx, func(tx *cleatkv.Tx) error {
+		if runs++; runs > 10 {
+			t.Fatal("the transaction starves")
+		}
+		sent := r.nc.Stats().OutMsgs
+		for i := range 40 {
+			must(tx.Add(fmt.Sprint("n", i), 1))
+		}
+		if r.nc.Stats().OutMsgs != sent {
+			r.put("n0", "100")
+		}
+		return nil
+	}))
+	if r.get("n0") != "101" || r.get("n39") != "1" {
+		t.Errorf("the counters are %s and %s", r.get("n0"), r.get("n39"))
+	}
+}
