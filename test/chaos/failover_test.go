@@ -205,9 +205,13 @@ func (s *site) loseQuorum() {
 func (s *site) recovery(healthy int, began time.Time, hold time.Duration) (worst time.Duration, details string) {
 	s.rounds++
 	c := &change{js: s.admin(healthy), value: fmt.Sprintf("round-%d-end", s.rounds)}
-	defer c.js.Conn().Close()
+	defer func() { c.js.Conn().Close() }()
 	var err error
 	if !eventually(func() bool {
+		if c.js.Conn().IsClosed() { // An overloaded server can lose the majority briefly, and then dismisses its clients.
+			s.t.Logf("n%d closed the test's connection", healthy)
+			c.js = s.admin(healthy)
+		}
 		_, err = c.js.Publish(s.t.Context(), "$KV.fleet.web.db", []byte(c.value))
 		return err == nil
 	}) {
