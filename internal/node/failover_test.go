@@ -242,7 +242,7 @@ func onWrite(hook func([]byte) []byte) nats.Option {
 
 func (c hookedConn) Dial(network, address string) (_ net.Conn, err error) {
 	c.Conn, err = c.dialer.Dial(network, address)
-	return c, err
+	return &c, err
 }
 
 func (c hookedConn) Write(b []byte) (int, error) {
