@@ -43,7 +43,7 @@ func (b *balancer) serve(conn net.Conn, name string) {
 		case "PING":
 			go fmt.Fprint(conn, "PONG\r\n")
 		case "PUB", "HPUB":
-			if b.requests.Add(1); name != "silent" {
+			if b.requests.Add(1); name != "silent" && strings.HasPrefix(f[2], nats.InboxPrefix) {
 				go fmt.Fprintf(conn, "HMSG %s 1 %d %d\r\n%s%s\r\n", f[2], len(head), len(head)+len(body), head, body)
 			}
 		}
@@ -51,7 +51,7 @@ func (b *balancer) serve(conn net.Conn, name string) {
 }
 
 func TestReroute(t *testing.T) {
-	const put, read, change = "put", "STREAM.INFO.S", "STREAM.PURGE.S"
+	const put, txn, read, change = "put", "txn", "STREAM.INFO.S", "STREAM.PURGE.S"
 	var rows sync.WaitGroup // They mostly wait.
 	defer rows.Wait()
 	for _, test := range []struct {
@@ -68,6 +68,8 @@ func TestReroute(t *testing.T) {
 		{read, "silent healthy", 2, ClassOther, false},
 		{put, "leaderless healthy", 2, ClassOther, false},
 		{put, "silent healthy", 1, ClassNoReply, false},
+		{txn, "leaderless healthy", 4, ClassOther, false},
+		{txn, "silent healthy", 2, ClassNoReply, false},
 		{change, "silent healthy", 1, ClassNoReply, false},
 		{change, "isolated silent healthy", 2, ClassNoReply, false},
 	} {
@@ -88,6 +90,8 @@ func TestReroute(t *testing.T) {
 			}
 			if a := NewAPI(js, conn); test.request == put {
 				_, err = (&Bucket{js: a}).Write(t.Context(), &Entry{Key: "k"}, nil)
+			} else if test.request == txn {
+				_, err = (&Bucket{js: a, reportsHistory: true}).Commit(t.Context(), []Op{{Key: "a"}, {Key: "b"}})
 			} else {
 				err = a.Request(t.Context(), test.request, nil, nil)
 			}

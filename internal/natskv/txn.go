@@ -114,7 +114,7 @@ func members(ops []Op) []member {
 	return append(checks, stores...)
 }
 
-// commit sends one atomic batch.
+// commit sends one atomic batch. A server drops a batch that it refuses, so reroute can send it again with the same id.
 func (b *Bucket) commit(ctx context.Context, batch []member) (revision uint64, err error) {
 	var messages []*nats.Msg
 	var largest *PartsError
@@ -141,7 +141,8 @@ func (b *Bucket) commit(ctx context.Context, batch []member) (revision uint64, e
 			largest = &PartsError{Key: op.Key, Size: len(op.Value)}
 		}
 	}
-	if revision, err = b.sendBatch(ctx, messages); largest != nil && Answered(err) {
+	revision, err = reroute(ctx, b.js, writesKey, func() (uint64, error) { return b.sendBatch(ctx, messages) })
+	if largest != nil && Answered(err) {
 		largest.Err = err
 		return 0, largest
 	}
