@@ -25,6 +25,8 @@ type options struct {
 	only         string
 	steps        *regexp.Regexp // nil: all steps
 	peers        bool
+	natsServer   string
+	reuse        bool
 	profile      string
 	profiler     *profiler // nil without profile
 }
@@ -44,6 +46,8 @@ func main() {
 		return err
 	})
 	flag.BoolVar(&o.peers, "peers", true, "measure nats-server and etcd; without them the manual is left alone")
+	flag.StringVar(&o.natsServer, "nats-server", "", "measure this `binary` instead of building the peers, and leave the manual alone")
+	flag.BoolVar(&o.reuse, "reuse", false, "run all rounds on one cluster, which is faster, but the systems do not take turns")
 	flag.StringVar(&o.profile, "profile", "", "write the CPU profile of cleat's servers to this `file`; needs -peers=false")
 	flag.Usage = func() {
 		flag.PrintDefaults()
@@ -85,7 +89,7 @@ func run(o options) (err error) {
 	var failures error
 	for round := 1; round <= o.rounds; round++ {
 		for _, w := range suite {
-			if !selected.MatchString(w.name) || w.unpublished && (o.only == "" || round > 1) {
+			if !selected.MatchString(w.name) || w.unpublished && o.only == "" || w.reusesCluster(o) && round > 1 {
 				continue
 			}
 			first := (round - 1) % len(systems) // Rotate, so that no system always runs after the same one.
@@ -106,7 +110,7 @@ func run(o options) (err error) {
 		return errors.Join(errors.New("nothing was measured; -help lists the workloads"), failures)
 	}
 	fmt.Print(r.report())
-	if o.only == "" && o.steps == nil && o.peers {
+	if o.only == "" && o.steps == nil && o.peers && o.natsServer == "" {
 		err = r.publish(o.root)
 	}
 	return errors.Join(err, failures)
@@ -135,7 +139,12 @@ func (s *system) isCleat() bool { return s.kind == cleat || s.kind == baseline }
 func buildSystems(o options) ([]*system, error) {
 	bin := filepath.Join(o.root, "bin")
 	systems := []*system{{"cleat", cleat, []string{filepath.Join(bin, "cleat"), "server"}}}
-	if o.peers {
+	addNATS := func(path string) {
+		systems = append(systems, &system{"nats-server", natsDefault, []string{path}}, &system{"nats-server with fsync", natsFsync, []string{path}})
+	}
+	if o.natsServer != "" {
+		addNATS(o.resolve(o.natsServer))
+	} else if o.peers {
 		nats, etcdPath := filepath.Join(bin, "bench", "nats-server"), filepath.Join(bin, "bench", "etcd")
 		for path, source := range map[string]string{nats: natsModule, etcdPath: "./etcd"} {
 			build := exec.Command("go", "build", "-o", path, source)
@@ -144,16 +153,21 @@ func buildSystems(o options) ([]*system, error) {
 				return nil, fmt.Errorf("build %s: %w", source, err)
 			}
 		}
-		systems = append(systems, &system{"nats-server", natsDefault, []string{nats}},
-			&system{"nats-server with fsync", natsFsync, []string{nats}}, &system{"etcd", etcd, []string{etcdPath}})
+		addNATS(nats)
+		systems = append(systems, &system{"etcd", etcd, []string{etcdPath}})
 	}
-	if path := o.baseline; path != "" {
-		if !filepath.IsAbs(path) {
-			path = filepath.Join(o.root, path)
-		}
-		systems = append(systems, &system{"baseline", baseline, []string{path, "server"}})
+	if o.baseline != "" {
+		systems = append(systems, &system{"baseline", baseline, []string{o.resolve(o.baseline), "server"}})
 	}
 	return systems, nil
+}
+
+// resolve interprets a relative path from the root of the repository.
+func (o options) resolve(path string) string {
+	if filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(o.root, path)
 }
 
 const natsModule = "github.com/nats-io/nats-server/v2"

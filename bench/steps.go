@@ -32,6 +32,8 @@ type trial struct {
 	driver  driver
 	keys    int
 	seed    uint64
+
+	previous string // the name of the last step
 }
 
 func (t *trial) prepare() error {
@@ -156,7 +158,10 @@ func gets(conns int) func(*trial) (metrics, error) {
 // spreadPuts runs long enough to include the work that a server does for each bucket every few seconds.
 func spreadPuts(t *trial) (metrics, error) {
 	long := *t
-	long.warm, long.length = max(t.warm, 5*time.Second), max(t.length, 5*time.Second)
+	long.length = max(t.length, 5*time.Second)
+	if t.previous != "spread" {
+		long.warm = max(t.warm, 5*time.Second)
+	}
 	return long.closedLoop(loopSpec{op: opPut, conns: 64, window: 1, size: valueBytes, keys: keySpace, buckets: t.cluster.workload.buckets})
 }
 

@@ -187,10 +187,15 @@ func (r row) stepOf(s *system) string {
 	return r.step
 }
 
-// run starts a cluster of one system, and adds one round of the workload to the results, or all if it is unpublished.
+// reusesCluster reports whether all rounds run on one cluster. They cannot after a failover, which leaves it degraded.
+func (w *workload) reusesCluster(o options) bool {
+	return w.unpublished || o.reuse && w.steps[len(w.steps)-1].name != "failover"
+}
+
+// run starts a cluster of one system, and adds one round of the workload to the results, or all if it reuses the cluster.
 func (w *workload) run(o options, s *system, round int, r *results) error {
 	steps := w.steps
-	if w.unpublished {
+	if w.reusesCluster(o) {
 		steps = slices.Repeat(steps, o.rounds)
 	}
 	dir, err := os.MkdirTemp(o.data, "cleat-bench-")
@@ -204,7 +209,7 @@ func (w *workload) run(o options, s *system, round int, r *results) error {
 		return err
 	}
 	defer c.stop()
-	t := &trial{options: o, cluster: c, keys: w.keys, seed: uint64(round), driver: &natsDriver{c: c}}
+	t := &trial{options: o, cluster: c, keys: w.keys, driver: &natsDriver{c: c}}
 	if s.kind == etcd {
 		t.driver = &etcdDriver{c: c}
 	}
@@ -212,7 +217,8 @@ func (w *workload) run(o options, s *system, round int, r *results) error {
 	if err := t.prepare(); err != nil {
 		return fmt.Errorf("%w\n%s", err, c.logs())
 	}
-	for _, st := range steps {
+	for i, st := range steps {
+		t.seed = uint64(round + i/len(w.steps))
 		if o.steps != nil && !o.steps.MatchString(st.name) {
 			continue
 		}
@@ -221,6 +227,7 @@ func (w *workload) run(o options, s *system, round int, r *results) error {
 			return fmt.Errorf("%s: %w\n%s", st.name, err, c.logs())
 		}
 		r.add(w.name+"/"+st.name, s, m)
+		t.previous = st.name
 	}
 	return nil
 }
