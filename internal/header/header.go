@@ -71,6 +71,9 @@ func All(block []byte) iter.Seq2[[]byte, []byte] {
 
 // Get returns the value of the first header with the given name, or nil if there is none or its value is empty.
 func Get(block []byte, name string) []byte {
+	if !bytes.Contains(block, []byte(name)) { // Most lookups miss, and this is faster than parsing each line.
+		return nil
+	}
 	value, _, _ := find(block, name)
 	return value
 }

@@ -369,6 +369,9 @@ func (c *changes) add(t *tx) {
 			c.removed = append(c.removed, seq)
 		}
 	}
+	if len(t.deleted) > cap(c.deleted)-len(c.deleted) { // append would grow a long list by only a quarter at a time.
+		c.deleted = slices.Grow(c.deleted, len(c.deleted)+len(t.deleted))
+	}
 	c.deleted = append(c.deleted, t.deleted...)
 	c.bound()
 }

@@ -48,6 +48,9 @@ type framer struct {
 // full ends the frame if it is large enough, and reports whether a new one begins.
 func (f *framer) full() bool {
 	if len(f.buf) < frameBytes {
+		if len(f.buf) > frameBytes/16 && cap(f.buf) < frameBytes { // Growing step by step would allocate five times as much.
+			f.buf = append(make([]byte, 0, frameBytes+frameBytes/16), f.buf...)
+		}
 		return false
 	}
 	f.flush()
