@@ -18,7 +18,7 @@ const (
 
 	// Each maintenance round allows at least this many small checkpoints: busyCheckpoints if the Raft log was written
 	// since the last round, and idleCheckpoints otherwise.
-	busyCheckpoints = 16
+	busyCheckpoints = 8
 	idleCheckpoints = 128
 )
 
