@@ -180,9 +180,7 @@ func (f *failover) passToLeaders(due map[watcherKey]*remoteWatcher) {
 		}
 		leader, known := leaders[cs]
 		if !known {
-			if leader = cs.Leader(); leader == f.cluster.ServerID() || !f.reachable(leader) {
-				leader = 0
-			}
+			leader = f.towardLeader(cs)
 			leaders[cs] = leader
 		}
 		if !f.markPassed(k, w, leader) {
@@ -195,6 +193,19 @@ func (f *failover) passToLeaders(due map[watcherKey]*remoteWatcher) {
 	for g := range orphans { // order: frames of different streams
 		send(g)
 	}
+}
+
+// towardLeader returns the server to which a stream's lost watchers are passed, or 0. A server without a replica may not
+// know the leader. It picks a replica, which passes them on.
+func (f *failover) towardLeader(g Group) uint64 {
+	self, servers := f.cluster.ServerID(), g.Servers()
+	if leader := g.Leader(); leader != 0 && leader != self && f.reachable(leader) {
+		return leader
+	}
+	if i := slices.IndexFunc(servers, f.reachable); i >= 0 && !slices.Contains(servers, self) {
+		return servers[i]
+	}
+	return 0
 }
 
 func (f *failover) stateOf(w *remoteWatcher) watcherState {
