@@ -14,7 +14,7 @@ LONG_TESTS  := ^Test(Chaos(Damage|TwoStatesLost|GarbageTails?|Links|Outsiders|Pa
 # Simulations that take too long for "make test". "make sim SUITE=long" runs them.
 LONG_SIMS   := ^Test(FailedSeeds|Strandings|EncryptedWALCrashEveryWrite)$$
 # The packages whose goroutines share state.
-RACE        ?= ./cleatkv ./embedded $(addprefix ./internal/,auth broker/... cluster/forward cluster/peer httpapi jetstream/... natskv/... node server tenant)
+RACE        ?= ./cleatkv ./embedded $(addprefix ./internal/,auth broker broker/leaf cluster/forward cluster/peer httpapi jetstream/delivery jetstream/mirror natskv/... node server tenant)
 export LONG_SIMS CYCLES MIB KEYS BUCKETS SHORT
 
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.

@@ -107,7 +107,7 @@ type StreamInfoRequest struct {
 	KeyCounts      bool   `json:"key_counts,omitempty"` // cleat only; asks for StreamInfo.KeyCounts
 }
 
-// HeaderGettable, with any value, asks STREAM.INFO of a bucket which keys the user may get. The reply has the same header
+// HeaderGettable asks a STREAM.INFO which keys of the bucket the user may get; any value will do. The reply has the same header
 // with a subject.Scope. It is a hint that lets a client skip an optional read instead of causing a permission violation.
 const HeaderGettable = "Cleat-Gettable"
 
