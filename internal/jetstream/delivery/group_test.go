@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -25,7 +26,8 @@ type group struct {
 	account *broker.Account
 	service *Service
 	set     *Set
-	config  api.StreamConfig
+	config  api.StreamConfig // owned by the test
+	initial api.StreamConfig // in effect until the state machine has a configuration
 	machine *stream.Stream
 	index   uint64
 	skew    time.Duration // added to the stamps of commands
@@ -52,7 +54,7 @@ func bucketWith(t testing.TB, changeLogBytes int64) *group {
 	if g.machine, err = stream.Open(memory.New(), replica.Entry{Index: 1, Term: 1}); err != nil {
 		t.Fatal(err)
 	}
-	g.index = 1
+	g.index, g.initial = 1, g.config
 	g.set = g.service.Open(g, g.account, g)
 	done := make(chan struct{})
 	go func() {
@@ -100,8 +102,8 @@ func (g *group) apply(commands ...[]byte) {
 func (g *group) put(key string) { g.apply(stream.AppendPublish(nil, "$KV.b."+key, nil, []byte("v"))) }
 
 func (g *group) Account() string           { return g.account.Name() }
-func (g *group) Name() string              { return g.config.Name }
-func (g *group) Config() *api.StreamConfig { return &g.config }
+func (g *group) Name() string              { return g.initial.Name }
+func (g *group) Config() *api.StreamConfig { return cmp.Or(g.machine.Config(), &g.initial) }
 func (g *group) Machine() *stream.Stream   { return g.machine }
 func (g *group) Gone() bool                { return false }
 func (g *group) Servers() []uint64         { return []uint64{1} }
