@@ -200,11 +200,11 @@ func (a *asker) request(t *testing.T, header, subject, body string) string {
 }
 
 // unlike matches the fields that differ between equivalent servers: times, sizes, generated names and server names.
-var unlike = regexp.MustCompile(historyFields + `|\d{4}-\d\d-\d\dT[\d:.]+Z|\b\d{15,}\b|"(bytes|active|pause_remaining|num_waiting|lag)":-?\d+,?("seq":\d+,?)?|"push_bound":true,|"(cluster|error)":\{[^{}]*\},?` +
+var unlike = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|\b\d{15,}\b|"(bytes|active|pause_remaining|num_waiting|lag)":-?\d+,?("seq":\d+,?)?|"push_bound":true,|"(cluster|error)":\{[^{}]*\},?` +
 	`|,?"pinned_ts":"[^"]*"|"_nats.ver":"[^"]*",?|(Nats-Stream-Identity|Nats-Time-Stamp):\[[^]]*\]|"duplicate": ?`)
 
 // historyFields matches the fields that cleat adds to identify a stream's history.
-const historyFields = `,"cleat_(history|position|origin)":\{(\{[^{}]*\}|[^{}])*\}`
+var historyFields = regexp.MustCompile(`,"cleat_(history|position|origin)":\{(\{[^{}]*\}|[^{}])*\}`)
 
 var state = regexp.MustCompile(`"state":\{[^{}]*\},?`)
 
@@ -215,7 +215,7 @@ func summary(m *nats.Msg) string {
 	if code := refusal.FindSubmatch(m.Data); code != nil && !strings.Contains(string(m.Data), `"config"`) {
 		return string(code[1]) + " refused\n"
 	}
-	return unlike.ReplaceAllString(fmt.Sprintf("0 %s %v %s", m.Reply, m.Header, m.Data), "") + "\n"
+	return unlike.ReplaceAllString(fmt.Sprintf("0 %s %v %s", m.Reply, m.Header, historyFields.ReplaceAll(m.Data, nil)), "") + "\n"
 }
 
 func asJSON(t *testing.T, v any) string {
