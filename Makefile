@@ -60,7 +60,7 @@ lint: ## Formatting and static analysis.
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
 	CGO_ENABLED=1 go run ./test/run -race -trimpath -tags pebblegozstd -short -vet=off -timeout 40m $(RACE)
 
-cores: build ## Clusters whose servers have eight processors, and so several shards for each account.
+cores: build deps ## Clusters whose servers have eight processors, and so several shards for each account.
 	GOMAXPROCS=8 CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p 1 -parallel 4 -count=1 -short -vet=off -tags invariants \
 		-run 'TestOnThreeServers|TestProduction' ./compat ./test/production
 
@@ -73,12 +73,12 @@ fuzz: ## Each fuzz test for FUZZTIME.
 compat: build deps ## The official clients alone, with SERVERS servers; COMPAT_WITH=nats-server runs the suites against nats-server.
 	CLEAT_COMPAT_SERVERS=$(SERVERS) CLEAT_COMPAT_SERVER="$(COMPAT_WITH)" go run ./test/run -count=1 ./compat
 
-upgrade: build ## Rolling upgrade from the revision FROM under load, and (except from 8f7d213) a held upgrade and its rollback.
+upgrade: build deps ## Rolling upgrade from the revision FROM under load, and (except from 8f7d213) a held upgrade and its rollback.
 	scripts/released.sh $(FROM) bin/cleat-released
 	CLEAT_COMPAT_SERVER="bin/cleat-released server" go test -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
 	$(if $(filter 16227560,$(FROM)),CLEAT_COMPAT_SERVER="bin/cleat server" go test -tags upgrade -count=1 ./compat -run 'GrantsAgainstModel|GrantsScreen' -grants.released "$(CURDIR)/bin/cleat-released")
 
-chaos: build ## Inject CYCLES faults into real servers: SUITE=cluster-kill, linearizable-mix and others. Without SUITE, list them.
+chaos: build deps ## Inject CYCLES faults into real servers: SUITE=cluster-kill, linearizable-mix and others. Without SUITE, list them.
 	scripts/chaos.sh $(SUITE)
 
 sim: ## Simulate clusters from seeds: RUN='-for 2h' or RUN='-seeds 500'. SUITE=long, planted and faults are other simulations.
