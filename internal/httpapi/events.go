@@ -66,6 +66,11 @@ func (c *call) watch() error {
 		return err
 	}
 	defer w.Stop()
+	if o.From > 0 { // Before pace, which would hold back the reply.
+		if err := c.confirmHistory(); err != nil {
+			return err
+		}
+	}
 	pace(c.bucket.Conn(), w)
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()

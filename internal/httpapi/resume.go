@@ -46,6 +46,16 @@ func (c *call) resumePoint() (from uint64, reset bool, err error) {
 	return 0, true, nil
 }
 
+// confirmHistory fails if the bucket has started a new history since it was opened. A watch that has resumed in between
+// would continue without a reset.
+func (c *call) confirmHistory() error {
+	now, err := c.bucket.Reopen(c.ctx)
+	if err == nil && now.History.ID != c.bucket.History.ID {
+		return failf(http.StatusServiceUnavailable, "the bucket was restored or recreated while the watch started: repeat the request")
+	}
+	return err
+}
+
 // retryEventSource answers an EventSource's request that failed because of an outage with an empty stream, and reports
 // whether it did. An EventSource reconnects after an empty stream, but gives up permanently after any status but 200.
 func retryEventSource(w http.ResponseWriter, r *http.Request, err error) bool {

@@ -2,12 +2,20 @@ package httpapi_test
 
 import (
 	"bufio"
+	"bytes"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/httpapi"
 )
 
 // resumeID matches the block that follows each event.
@@ -44,4 +52,40 @@ func TestResumeOnAnotherHistory(t *testing.T) {
 	}
 	must(js.UpdateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", Metadata: map[string]string{"cleat.resume": "strict"}}))
 	s.want(410, "recreated", "GET B?watch=true", "Last-Event-ID: "+id)
+}
+
+// beforeWatch calls a function before it passes on the request that starts a watch.
+type beforeWatch struct {
+	net.Conn
+	call func()
+}
+
+func (c beforeWatch) Write(data []byte) (int, error) {
+	if bytes.Contains(data, []byte("CONSUMER.CREATE")) {
+		c.call()
+	}
+	return c.Conn.Write(data)
+}
+
+func TestResumeWhileTheBucketIsReplaced(t *testing.T) {
+	s := newSite(t, "")
+	s.want(200, "", "PUT B/old 1")
+	_, id := s.initial()
+	replace := sync.OnceFunc(func() {
+		check(s.js.DeleteKeyValue(t.Context(), "B"))
+		must(must(s.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B"})).Put(t.Context(), "new", nil))
+	})
+	server := httptest.NewServer(&httpapi.Handler{
+		Dial: func(*http.Request) (net.Conn, error) {
+			return beforeWatch{must(net.Dial("tcp", s.js.Conn().ConnectedAddr())), replace}, nil
+		},
+		AuthDemanded: func() bool { return false }, Timeout: time.Minute, Stopping: t.Context(),
+	})
+	defer server.Close()
+	s.url = server.URL
+	for _, want := range []string{"retry: ", "event: reset"} {
+		if text, _ := s.initial("Last-Event-ID: "+id, "Accept: text/event-stream"); !strings.Contains(text, want) {
+			t.Fatalf("want %q in:\n%s", want, text)
+		}
+	}
 }
