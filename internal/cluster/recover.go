@@ -161,13 +161,15 @@ func (r *recovery) switching() bool {
 
 // check verifies that the server can continue alone. If streams is set, it also reports what would be kept.
 func (r *recovery) check(streams bool) error {
-	return r.withMeta(func(replica.Entry) error {
-		if err := r.checkServers(); err != nil || !streams {
-			return err
+	var refusal error // kept apart, because withMeta would report it as a failure of the meta group
+	err := r.withMeta(func(replica.Entry) error {
+		if refusal = r.checkServers(); refusal == nil && streams {
+			r.look()
+			refusal = r.forceStreams()
 		}
-		r.look()
-		return r.forceStreams()
+		return refusal
 	})
+	return cmp.Or(refusal, err)
 }
 
 // withMeta applies the meta group's log to an in-memory copy of its state, and calls f with r.machine set to the result.
