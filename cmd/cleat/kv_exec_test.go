@@ -37,3 +37,18 @@ func TestWatchExecRetry(t *testing.T) {
 	s.start("out", "kv", "watch", "B", "--retry", "--exec", failsOnce+`echo "run $CLEAT_REVISION"`)
 	s.await("out", "run 1\n")
 }
+
+func TestExportWarnsOnlyWhenItWrites(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	s.put("A", "it's $5")
+	s.start("out", "kv", "export", "B", "--watch", "--file", "app.env", "--debounce", "0s", "--exec", `echo "run $CLEAT_REVISION"`)
+	s.await("out", "run 1\n")
+	for range 20 {
+		s.put("A", "it's $5")
+	}
+	s.put("A", "plain")
+	s.await("out", "run 22\n")
+	if strings.Count(s.file("out"), "escaped for a shell") != 1 {
+		t.Errorf("want one warning:\n%s", s.file("out"))
+	}
+}

@@ -110,13 +110,17 @@ func marshalKeys(keys keyfile.Keys, format keyfile.Format) (data []byte, omitted
 			delete(keys, key)
 		}
 	}
+	data, err = keyfile.Marshal(keys, format)
+	return data, omitted, err
+}
+
+// warnOfEscapes names the exported keys that a dotenv library may misread.
+func warnOfEscapes(keys keyfile.Keys, format keyfile.Format) {
 	if format == keyfile.Env {
 		if escaped := keyfile.EscapedInEnv(keys); len(escaped) > 0 {
 			note("warning: these values are escaped for a shell, and a dotenv library may keep the backslashes; use another format for it: " + strings.Join(escaped, ", "))
 		}
 	}
-	data, err = keyfile.Marshal(keys, format)
-	return data, omitted, err
 }
 
 // export writes keys to a file, or to standard output if file is "". If the file format cannot hold some
@@ -126,6 +130,7 @@ func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Form
 	if err != nil {
 		return err
 	}
+	warnOfEscapes(keys, format)
 	var nonstandard []string
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
 		if !kv.ValidKey(key) {

@@ -66,6 +66,7 @@ func keepExported(ctx context.Context, f *kvclient.Follower, format keyfile.Form
 		if len(omitted) > 0 {
 			note("warning: the export omits keys whose names or values the file format cannot represent: " + strings.Join(firstLines(omitted), ", "))
 		}
+		warnOfEscapes(keys, format)
 		replaced(revision)
 		return nil
 	})
