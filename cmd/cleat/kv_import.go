@@ -93,6 +93,13 @@ alone and reported.`,
 			if len(leased) > 0 {
 				note("--prune keeps the keys of leases, sessions and locks: " + strings.Join(firstLines(leased), ", "))
 			}
+			untouched := kvclient.Values(entries)
+			for _, change := range changes {
+				delete(untouched, change.Key)
+			}
+			if stale := file.StaleElements(untouched); len(stale) > 0 {
+				note("warning: the bucket keeps list elements that the file lacks; delete them with --prune: " + strings.Join(firstLines(stale), ", "))
+			}
 			for _, renaming := range file.Renamed {
 				if text := fmt.Sprintf("renamed %q to %s", renaming.From, renaming.To); r.out.Structured() {
 					note(text)

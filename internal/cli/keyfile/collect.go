@@ -13,7 +13,8 @@ type document struct {
 	line     int
 	name     string // of a ConfigMap
 	entries  []entry
-	parents  []entry // see File.parents
+	parents  []entry  // see File.parents
+	lists    []string // see File.lists
 	problems []Problem
 	notes    []string
 }
@@ -130,7 +131,7 @@ func (f *File) collect() error {
 	m := merge{File: f, overrides: overrides, origins: map[string]origin{}}
 	for _, d := range selected {
 		m.addDocument(d)
-		f.parents = append(f.parents, d.parents...)
+		f.parents, f.lists = append(f.parents, d.parents...), append(f.lists, d.lists...)
 	}
 	f.noteDifferences(all, selected)
 	refusal := new(Refusal)

@@ -97,6 +97,7 @@ type File struct {
 
 	o       Options
 	parents []entry     // the mappings and lists that FlattenNew has flattened
+	lists   []string    // the keys of the flattened lists, as they are written in the file
 	source  []string    // the lines of a YAML file
 	docs    []*document // readers add to the last one
 	list    string      // the key of the outermost list that is being read

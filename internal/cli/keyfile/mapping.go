@@ -147,6 +147,9 @@ func (f *File) readValue(line int, key string, n *yaml.Node, depth int) error {
 		return nil
 	}
 	f.nested(line, key)
+	if n.Kind == yaml.SequenceNode {
+		f.addList(key)
+	}
 	switch {
 	case len(n.Content) == 0:
 		f.note(line, "%s is an empty mapping or list, so it has no keys", key)

@@ -57,6 +57,7 @@ func (r *tomlReader) table(header *unstable.Node) (prefix string) {
 		prefix += part + "."
 		if header.Kind == unstable.ArrayTable && i == len(parts)-1 {
 			r.nested(r.line, strings.TrimSuffix(prefix, "."))
+			r.addList(strings.TrimSuffix(prefix, "."))
 			r.arrays[prefix]++
 		}
 		if n := r.arrays[prefix]; n > 0 {
@@ -77,6 +78,7 @@ func (r *tomlReader) value(key string, n *unstable.Node) {
 		return
 	case unstable.Array:
 		r.nested(r.line, key)
+		r.addList(key)
 	case unstable.InlineTable:
 	default:
 		r.add(r.line, key, n.Data)
