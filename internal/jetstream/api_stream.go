@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // create makes a stream, or finds that it is there already just as asked for.
@@ -162,7 +163,7 @@ func (c streamCall) settled() {
 
 func (c streamCall) informed(cs *cluster.Stream, req *api.StreamInfoRequest) {
 	c.atLeader(cs, func() {
-		c.readSkipping(cs, req.SubjectsFilter == "", func(m *stream.Stream) {
+		c.readSkipping(cs, req.SubjectsFilter == "" || stream.Skippable(cs.Config(), false), func(m *stream.Stream) {
 			c.countElsewhere(cs, nil, func(n int, _ []uint64) {
 				resp, err := c.infoResponse(cs, m, req, n)
 				if err != nil {
@@ -214,6 +215,30 @@ func (c streamCall) purge() {
 	if cs == nil {
 		return
 	}
+	filter := cmp.Or(req.Filter, ">")
+	if req.Keep > 0 && subject.Valid(filter) && subject.HasWildcard(filter) && c.svc.cluster.Understands(meta.FormatSteps) {
+		c.atReplica(cs, func() { c.purgeKeeping(cs, req) })
+		return
+	}
+	c.startPurge(cs, req)
+}
+
+// purgeKeeping turns a purge that keeps some messages of a large stream into a purge up to a sequence, which takes steps.
+func (c streamCall) purgeKeeping(cs *cluster.Stream, req api.StreamPurgeRequest) {
+	if m := cs.Machine(); m == nil || !m.Large() {
+		c.startPurge(cs, req)
+		return
+	}
+	c.read(cs, func(m *stream.Stream) {
+		if seq, err := m.KeepBound(req.Filter, req.Keep); err != nil {
+			c.broken(cs, err)
+		} else {
+			c.startPurge(cs, api.StreamPurgeRequest{Filter: req.Filter, Seq: seq})
+		}
+	})
+}
+
+func (c streamCall) startPurge(cs *cluster.Stream, req api.StreamPurgeRequest) {
 	p := &stream.Purge{Filter: req.Filter, Seq: req.Seq, Keep: req.Keep}
 	if req.Keep == 0 {
 		p.Most = purgeMost

@@ -39,6 +39,8 @@ func TestReadsSkipExpiryBacklog(t *testing.T) {
 		{"STREAM.INFO.KV_b", "", `"max_age":100000000`},
 		{"STREAM.MSG.GET.KV_b", `{"last_by_subj":"$KV.b.k.expired"}`, `"err_code":10037`},
 		{"DIRECT.GET.KV_b", `{"seq":15005}`, "404"},
+		{"STREAM.INFO.KV_b", `{"subjects_filter":"$KV.b.k.>"}`, `"subjects":{"$KV.b.k.live":1}`},
+		{"DIRECT.GET.KV_b", `{"multi_last":["$KV.b.k.expired"]}`, "404"},
 		{"CLEAT.RANGE.KV_b.$KV.b.k.>", "", `"keys":[{"key":"k.live"`},
 		{"CONSUMER.CREATE.KV_b", `{"stream_name":"KV_b","config":{"filter_subject":"$KV.b.k.>","ack_policy":"none"}}`, `"num_pending":1,`},
 	} {

@@ -79,9 +79,13 @@ type Configure struct {
 	// Leases is set from meta.FormatLeases on. Without it, the metadata and headers of kept TTLs and leases are plain data.
 	Leases bool `json:"leases,omitempty"`
 
-	// Stepwise is set from meta.FormatSteps on. A lower history limit and large purges then take several log entries, and a
+	// Stepwise is set from meta.FormatSteps on. Lower limits and large purges then take several log entries, and a
 	// bucket keeps a changelog.Vanished.
 	Stepwise bool `json:"stepwise,omitempty"`
+
+	// AgedOut is the time up to which messages had expired when the max age was raised or removed. They stay expired. The
+	// state machine sets it in the stored configuration; a command never has it.
+	AgedOut int64 `json:"aged_out,omitempty"`
 
 	// Jump is added to the revision when a mirror is promoted to an ordinary bucket. It needs meta.FormatRestore.
 	Jump uint64 `json:"jump,omitempty"`

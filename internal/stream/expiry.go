@@ -41,16 +41,49 @@ func (s *Stream) nextDeadline(r storage.Reader, set *settings) (int64, error) {
 	if _, expires, ok := r.NextExpiry(); ok {
 		at = expires
 	}
-	if set == nil || set.Config.MaxAge <= 0 {
+	if set == nil || !set.ages(r) {
 		return at, nil
 	}
 	head, ok, err := s.oldestAging(r)
 	if ok {
-		if aged := head.time + int64(set.Config.MaxAge); at == 0 || aged < at {
+		if aged := set.agesAt(head.time); aged != 0 && (at == 0 || aged < at) {
 			at = aged
 		}
 	}
 	return at, err
+}
+
+// ages reports whether a message in r may expire by age.
+func (set *settings) ages(r storage.Reader) bool {
+	return set.Config.MaxAge > 0 || set.AgedOut != 0 && r.State().FirstTime <= set.AgedOut
+}
+
+// agesAt returns when a message that was stored at the given time expires by age, or 0 if it does not.
+func (set *settings) agesAt(stored int64) int64 {
+	switch {
+	case set.AgedOut != 0 && stored <= set.AgedOut:
+		return stored // This precedes every command and read that has found it expired.
+	case set.Config.MaxAge > 0:
+		return stored + int64(set.Config.MaxAge)
+	}
+	return 0
+}
+
+// agedOut returns Configure.AgedOut for the next configuration. Reads may have omitted the messages of an expiry backlog,
+// so a longer max age must not revive them.
+func (a *apply) agedOut(next *Configure) (int64, error) {
+	if a.set == nil {
+		return 0, nil
+	}
+	was, age := a.set.Config.MaxAge, next.Config.MaxAge
+	if !next.Stepwise || was <= 0 || age > 0 && age <= was || a.set.Config.Restoring() {
+		return a.set.AgedOut, nil
+	}
+	through := min(a.stamp-int64(was), a.tx.State().LastTime) // A mirror may yet store messages with old times.
+	if head, ok, err := a.s.oldestAging(a.tx); !ok || head.time > through {
+		return a.set.AgedOut, err
+	}
+	return max(a.set.AgedOut, through), nil
 }
 
 // oldestAging finds the oldest message that can expire by age.
@@ -98,7 +131,7 @@ func (a *apply) setExpiry(msg *storage.Message, ttl messageTTL) {
 }
 
 // expire removes up to limit messages that have expired by the command's timestamp. It stores delete markers for them if
-// the stream is configured to. It also continues to apply a lowered history limit. r.Purged is limit if work may be left.
+// the stream is configured to. It also continues to apply lowered limits. r.Purged is limit if work may be left.
 func (a *apply) expire(limit uint64, r *Result) error {
 	if a.set == nil {
 		return nil
@@ -116,7 +149,7 @@ func (a *apply) expire(limit uint64, r *Result) error {
 		}
 	}
 	if a.s.trimming != nil && r.Purged < limit {
-		if err := a.trimHistories(string(a.s.trimming[1:]), limit-r.Purged); err != nil {
+		if err := a.trimStep(a.s.trimming, limit-r.Purged); err != nil {
 			return err
 		}
 	}
@@ -134,7 +167,7 @@ func (set *settings) expiresAt(m *storage.Message) int64 {
 	if set == nil || m.Expires == storage.NeverExpires {
 		return 0
 	}
-	if aged := m.Time + int64(set.Config.MaxAge); set.Config.MaxAge > 0 && (m.Expires == 0 || aged < m.Expires) {
+	if aged := set.agesAt(m.Time); aged != 0 && (m.Expires == 0 || aged < m.Expires) {
 		return aged
 	}
 	return m.Expires
@@ -212,11 +245,12 @@ func (a *apply) nextExpired(now int64) (seq uint64, ok bool, err error) {
 	if seq, at, ok := a.tx.NextExpiry(); ok && at <= now {
 		return seq, true, nil
 	}
-	if a.set.Config.MaxAge <= 0 {
+	if !a.set.ages(a.tx) {
 		return 0, false, nil
 	}
 	head, ok, err := a.s.oldestAging(a.tx)
-	return head.seq, ok && head.time+int64(a.set.Config.MaxAge) <= now, err
+	at := a.set.agesAt(head.time)
+	return head.seq, ok && at != 0 && at <= now, err
 }
 
 func (a *apply) expireOne(seq uint64, r *Result) error {

@@ -120,7 +120,7 @@ func (s *Stream) OriginState() *api.OriginState {
 		return nil
 	}
 	state := &api.OriginState{History: s.History(), Created: s.Created(), LastSeq: s.engine.State().LastSeq, Copy: cfg.Mirror != nil || cfg.Restoring()}
-	if v := s.vanished.Load(); v != nil && cfg.MaxAge == 0 { // Readers may omit expired keys that are not removed yet.
+	if v := s.vanished.Load(); v != nil && !s.settings.Load().ages(s.engine) { // Readers may omit expired keys that are not removed yet.
 		state.KeptFrom = v.Highest(nil) + 1
 	}
 	return state

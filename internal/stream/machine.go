@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -418,7 +417,7 @@ func (a *apply) execute(command []byte, r *Result) error {
 	case KindExpireSome:
 		return a.expireSome(body, r)
 	case KindTrackVanished:
-		a.trackVanished()
+		a.beginSteps()
 		return nil
 	case KindExpireNewest:
 		var err error
@@ -500,6 +499,12 @@ func (s *Stream) InstallSnapshot(r io.Reader) error {
 	return errors.Join(err, failed)
 }
 
+// saveSettings makes set the current and the stored configuration.
+func (a *apply) saveSettings(set *settings) {
+	a.set = set
+	a.tx.SetAux(auxConfig, EncodeConfigure(&set.Configure)[1:])
+}
+
 // configure replaces the configuration and trims the stream to smaller limits.
 func (a *apply) configure(c *Configure, r *Result) error {
 	if err := a.s.identity.check(c); err != nil {
@@ -514,9 +519,8 @@ func (a *apply) configure(c *Configure, r *Result) error {
 		r.Err = api.ErrInvalidConfig.With(err)
 		return nil
 	}
-	b, err := json.Marshal(c)
-	if err != nil {
-		return fmt.Errorf("stream: encode configuration: %w", err)
+	if set.AgedOut, err = a.agedOut(c); err != nil {
+		return err
 	}
 	if err := a.jump(c); err != nil {
 		return err
@@ -524,8 +528,7 @@ func (a *apply) configure(c *Configure, r *Result) error {
 	first := a.set == nil
 	sweep := !first && c.Sweeps && a.set.Config.Retention != api.InterestRetention && !a.set.Config.Restoring()
 	old := a.set
-	a.set = set
-	a.tx.SetAux(auxConfig, b)
+	a.saveSettings(set)
 	if first && c.Config.FirstSeq > 1 && a.tx.State().LastSeq == 0 {
 		if err := a.tx.SkipTo(c.Config.FirstSeq - 1); err != nil {
 			return fmt.Errorf("stream: start at sequence %d: %w", c.Config.FirstSeq, err)

@@ -97,7 +97,7 @@ var ErrTooMany = errors.New("stream: too many subjects match")
 // subject that matches a filter, and returns the bound that was used. The messages are in held, whatever
 // happens to them in the stream; unless there is an error the caller releases it.
 func (s *Stream) MultiLast(filters []string, upTo uint64, limit int) (held storage.Frozen, seqs []uint64, bound uint64, err error) {
-	held = s.Freeze() // Not a view: a long search would block writes.
+	held, skip := s.freezeSkipping() // Not a view: a long search would block writes.
 	bound = held.State().LastSeq
 	if upTo != 0 && upTo < bound {
 		bound = upTo
@@ -109,6 +109,12 @@ func (s *Stream) MultiLast(filters []string, upTo uint64, limit int) (held stora
 		last := st.Last
 		if last > bound {
 			last, _ = held.LastSeq(subj, bound)
+		}
+		if skip != nil {
+			var expired bool
+			if expired, err = skip(last); expired {
+				return err == nil
+			}
 		}
 		if len(seqs) == limit {
 			err = ErrTooMany
@@ -171,22 +177,22 @@ func (s *Stream) Describe(d Details) (state api.StreamState, total int, err erro
 	if d.SubjectsFilter == "" && !d.Deleted {
 		return s.State(), 0, s.Err()
 	}
-	held := s.Freeze() // Not a view: a long listing would block writes.
+	held, skip := s.freezeSkipping() // Not a view: a long listing would block writes.
 	defer held.Release()
 	st := held.State()
 	state = stateOf(st)
 	if d.SubjectsFilter != "" {
-		state.Subjects, total = subjectsOf(held, d)
+		state.Subjects, total, err = subjectsOf(held, d, skip)
 	}
 	if d.Deleted {
 		state.Deleted = gaps(held, st)
 	}
-	return state, total, errors.Join(s.Err(), held.Err())
+	return state, total, errors.Join(err, s.Err(), held.Err())
 }
 
-// subjectsOf lists the subjects of one page, and says how many match. How many that are is known without a look at each, which
-// counts where there are millions.
-func subjectsOf(r storage.Reader, d Details) (subjects map[string]uint64, total int) {
+// subjectsOf lists the subjects of one page, and counts all that match. It omits the messages that skip selects, if that
+// is not nil. A page beyond the stored subjects reads no message, so its total includes them.
+func subjectsOf(r storage.Reader, d Details, skip func(uint64) (bool, error)) (subjects map[string]uint64, total int, err error) {
 	filter := d.Readable
 	if filter == nil {
 		filter = []string{d.SubjectsFilter}
@@ -194,17 +200,29 @@ func subjectsOf(r storage.Reader, d Details) (subjects map[string]uint64, total 
 	subjects, total = make(map[string]uint64), int(r.Count(filter, 0, true))
 	left := min(d.Limit, total-d.Offset)
 	if left <= 0 {
-		return subjects, total
+		return subjects, total, nil
 	}
 	at := 0
 	r.Subjects(filter, "", func(subj string, ss storage.SubjectState) bool {
-		if at >= d.Offset {
+		if skip != nil {
+			r.SubjectSeqs(subj, 0, func(seq uint64) (expired bool) {
+				if expired, err = skip(seq); expired {
+					ss.Msgs--
+				}
+				return expired && err == nil // The oldest expire first.
+			})
+		}
+		if ss.Msgs == 0 || err != nil {
+			total--
+			return err == nil
+		}
+		if at >= d.Offset && len(subjects) < left {
 			subjects[subj] = ss.Msgs
 		}
 		at++
-		return len(subjects) < left
+		return len(subjects) < left || skip != nil
 	})
-	return subjects, total
+	return subjects, total, err
 }
 
 // gaps lists the sequences between the first and the last one that have no message.

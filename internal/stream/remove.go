@@ -85,37 +85,46 @@ func (a *apply) removeFirst(filters []string, bound, limit uint64) (n uint64, er
 	return n, nil
 }
 
-// trimTotals removes the oldest messages until the limits on the whole stream hold.
-func (a *apply) trimTotals() error {
+// trimTotals applies the limits on the whole stream after a write. While lowered limits are being applied, a write
+// removes only enough to outpace the stream's growth.
+func (a *apply) trimTotals() (err error) {
+	switch {
+	case a.s.trimming == nil:
+		_, err = a.evict(1 << 63)
+	case a.s.trimming[0] == trimmingTotals:
+		_, err = a.evict(2)
+	}
+	return err
+}
+
+// evict removes up to limit of the oldest messages until the limits on the whole stream hold, and reports whether they do.
+func (a *apply) evict(limit uint64) (done bool, err error) {
 	c := &a.set.Config
 	if c.Discard != api.DiscardOld || c.MaxMsgs <= 0 && c.MaxBytes <= 0 {
-		return nil
+		return true, nil
 	}
-	for {
+	for ; ; limit-- {
 		st := a.tx.State()
 		over := c.MaxMsgs > 0 && st.Msgs > uint64(c.MaxMsgs) || c.MaxBytes > 0 && st.Bytes > uint64(c.MaxBytes)
-		if !over {
-			return nil
+		if !over || limit == 0 {
+			return !over, nil
 		}
 		if n, err := a.removeFirst(nil, 0, 1); err != nil || n == 0 {
-			return err
+			return true, err
 		}
 	}
 }
 
 // trim applies the limits of the configuration that has replaced old.
 func (a *apply) trim(old *settings) error {
-	if c := &a.set.Config; a.lowersHistory(old) || a.s.trimming != nil {
-		limit := uint64(1 << 56)
-		// Limits on the totals must not count revisions that are about to go.
-		if a.set.Stepwise && (c.Discard != api.DiscardOld || c.MaxMsgs <= 0 && c.MaxBytes <= 0) {
-			limit = stepRemovals
-		}
-		if err := a.trimHistories("", limit); err != nil {
-			return err
-		}
+	phase, limit := trimmingTotals, uint64(1<<56)
+	if a.lowersHistory(old) || a.s.trimming != nil && a.s.trimming[0] == trimmingHistories {
+		phase = trimmingHistories
 	}
-	return a.trimTotals()
+	if a.set.Stepwise {
+		limit = stepRemovals
+	}
+	return a.trimStep([]byte{phase}, limit)
 }
 
 // eachSubject calls fn, which may change the stream, for the subjects that match the filters and are greater than
@@ -191,7 +200,6 @@ func (a *apply) purge(p Purge, r *Result) (err error) {
 	if r.Err != nil || p.Filter != "" && !subject.Valid(p.Filter) {
 		return nil
 	}
-	p = a.inSteps(p)
 	defer a.logRemovals()()
 	a.s.observers.changes.purge(a.tx, p.Filter)
 	defer a.s.observers.changes.purged()

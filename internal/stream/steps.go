@@ -7,7 +7,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // A log entry holds up every stream of its shard, so work that grows with a stream is spread over several (ADR 54).
@@ -15,8 +14,14 @@ import (
 // KindExpireSome is KindExpire with a lower limit: | messages uvarint |. It needs meta.FormatSteps.
 const KindExpireSome Kind = 55
 
-// auxTrim is present while a lowered history limit is being applied: | 1 | the last subject that is done |.
+// auxTrim is present while lowered limits are being applied: | phase 1 | the last subject that is done |.
 const auxTrim = "trim"
+
+// The phases of auxTrim. The totals come last, because they must not count revisions that are about to go.
+const (
+	trimmingHistories byte = 1
+	trimmingTotals    byte = 2
+)
 
 const (
 	stepRemovals      = 1024 // of a step whose command has no limit of its own
@@ -79,37 +84,51 @@ func (a *apply) lowersHistory(old *settings) bool {
 	return n > 0 && st.Msgs > st.Subjects && (old == nil || old.Config.MaxMsgsPerSubject <= 0 || n < old.Config.MaxMsgsPerSubject)
 }
 
-// trimHistories applies the history limit to the subjects after the given one. If that takes more than limit removals,
-// it records where expiry commands are to continue.
-func (a *apply) trimHistories(after string, limit uint64) error {
-	keep, budget := uint64(a.set.Config.MaxMsgsPerSubject), limit*visitsPerRemoval
-	var err error
-	if a.set.Config.MaxMsgsPerSubject > 0 {
-		err = a.eachSubject(nil, after, func(subj string, s storage.SubjectState) error {
-			excess := s.Msgs - min(s.Msgs, keep)
-			n := min(excess, budget/visitsPerRemoval)
-			if n > 0 {
-				if err := a.trimSubject(subj, n); err != nil {
-					return err
-				}
-			}
-			if n < excess || budget == 0 {
-				return errEnough
-			}
-			after, budget = subj, budget-max(1, n*visitsPerRemoval)
+// trimStep applies lowered limits, starting at a value of auxTrim. If a phase takes more than limit removals, it records
+// where expiry commands are to continue.
+func (a *apply) trimStep(from []byte, limit uint64) error {
+	if from[0] == trimmingHistories && a.set.Config.MaxMsgsPerSubject > 0 {
+		if after, err := a.trimHistories(string(from[1:]), limit); errors.Is(err, errEnough) {
+			a.setTrimming(append([]byte{trimmingHistories}, after...))
 			return nil
-		})
+		} else if err != nil {
+			return err
+		}
 	}
-	if errors.Is(err, errEnough) {
-		a.s.trimming = append([]byte{1}, after...)
-		a.tx.SetAux(auxTrim, a.s.trimming)
-		return nil
-	}
-	if a.s.trimming != nil {
+	done, err := a.evict(limit)
+	if !done {
+		a.setTrimming([]byte{trimmingTotals})
+	} else if a.s.trimming != nil {
 		a.s.trimming = nil
 		a.tx.DeleteAux(auxTrim)
 	}
 	return err
+}
+
+func (a *apply) setTrimming(record []byte) {
+	a.s.trimming = record
+	a.tx.SetAux(auxTrim, record)
+}
+
+// trimHistories applies the history limit to the subjects after the given one. If that takes more than limit removals,
+// it returns the last subject that is done, and errEnough.
+func (a *apply) trimHistories(after string, limit uint64) (string, error) {
+	keep, budget := uint64(a.set.Config.MaxMsgsPerSubject), limit*visitsPerRemoval
+	err := a.eachSubject(nil, after, func(subj string, s storage.SubjectState) error {
+		excess := s.Msgs - min(s.Msgs, keep)
+		n := min(excess, budget/visitsPerRemoval)
+		if n > 0 {
+			if err := a.trimSubject(subj, n); err != nil {
+				return err
+			}
+		}
+		if n < excess || budget == 0 {
+			return errEnough
+		}
+		after, budget = subj, budget-max(1, n*visitsPerRemoval)
+		return nil
+	})
+	return after, err
 }
 
 // trimBeforeExpiry applies an unfinished history limit to a subject whose newest message is about to expire, so that no
@@ -123,18 +142,42 @@ func (a *apply) trimBeforeExpiry(subj string, seq uint64) error {
 	return nil
 }
 
-// inSteps turns a large purge that keeps a few messages into one with a sequence bound, which can be continued.
-func (a *apply) inSteps(p Purge) Purge {
-	filter, st := cmp.Or(p.Filter, ">"), a.tx.State()
-	if !a.set.Stepwise || p.Keep == 0 || p.Keep > ExpireMax || st.Msgs <= ExpireMax || !subject.HasWildcard(filter) {
-		return p
-	}
-	bound := st.LastSeq + 1
-	for range p.Keep {
-		var ok bool
-		if bound, ok = a.tx.LastSeq(filter, bound-1); !ok || bound == 1 {
-			return p // No more match than it keeps.
+// Large reports whether the stream has too many messages to visit in one log entry. Any goroutine may call it.
+func (s *Stream) Large() bool { return s.engine.State().Msgs > ExpireMax }
+
+// KeepBound returns the Purge.Seq that now has the effect of a positive Purge.Keep, so that the purge can take steps. It
+// searches a frozen view from the nearer end. Any goroutine may call it.
+func (s *Stream) KeepBound(filter string, keep uint64) (seq uint64, err error) {
+	held := s.Freeze()
+	defer held.Release()
+	filters := FilterList(filter)
+	total := held.Count(filters, 0, false)
+	if excess := total - min(total, keep); excess < keep {
+		for range excess + 1 {
+			seq, _, _ = held.NextSeq(filters, seq+1)
+		}
+	} else {
+		seq = held.State().LastSeq + 1
+		for range keep {
+			seq, _ = held.LastSeq(cmp.Or(filter, ">"), seq-1)
 		}
 	}
-	return Purge{Filter: p.Filter, Seq: bound, Most: stepRemovals}
+	return max(seq, 1), errors.Join(s.Err(), held.Err()) // 0 would be no bound.
+}
+
+// freezeSkipping is Freeze, and also returns a test for the view's messages that are in the ExpiryBacklog. The test is
+// nil if there are none, or if they are not Skippable.
+func (s *Stream) freezeSkipping() (held storage.Frozen, skip func(seq uint64) (bool, error)) {
+	expired := s.ExpiryBacklog()
+	if held = s.Freeze(); expired == nil || !Skippable(s.Config(), false) {
+		return held, nil
+	}
+	return held, func(seq uint64) (bool, error) {
+		m, err := held.Load(seq)
+		ok := err == nil
+		if !ok { // Only the engine can tell an erased message from a corrupt one.
+			m, ok, err = s.Get(seq)
+		}
+		return !ok || expired(&m), err
+	}
 }

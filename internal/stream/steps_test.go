@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/memory"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
 // largeWorld is a bucket whose engine counts the keys and messages that each log entry visits.
@@ -130,8 +131,16 @@ func TestShorterWindowTakesSteps(t *testing.T) {
 }
 
 func TestLargePurgesTakeSteps(t *testing.T) {
-	for p, left := range map[Purge]uint64{{Keep: 7}: 7, {Filter: "k.*", Keep: 7}: 7, {Filter: "k.*", Seq: 11, Most: 250}: largeKeys - 10} {
+	for p, left := range map[Purge]uint64{
+		{Keep: 7}: 7, {Filter: "k.*", Keep: 7}: 7, {Filter: "k.*", Keep: 9000}: 9000, {Keep: 2 * largeKeys}: largeKeys,
+		{Filter: "*.x", Keep: 1}: largeKeys, {Filter: "k.*", Seq: 11, Most: 250}: largeKeys - 10,
+	} {
 		w := newLargeWorld(t, 1, "")
+		if p.Keep > 0 {
+			seq, err := w.s.KeepBound(p.Filter, p.Keep)
+			must(t, err)
+			p = Purge{Filter: p.Filter, Seq: seq, Most: 250}
+		}
 		for rest := &p; rest != nil; {
 			rest = w.apply(EncodePurge(rest)).Rest
 		}
@@ -220,7 +229,138 @@ func TestTotalLimitIgnoresUntrimmedHistory(t *testing.T) {
 	w.config.MaxMsgsPerSubject = 1
 	w.configure()
 	w.config.Discard, w.config.MaxMsgs = api.DiscardOld, 10
-	if w.configure(); w.State().Subjects != 2 || w.State().Msgs != 2 {
+	w.configure()
+	w.apply(AppendPublish(nil, "k.busy", nil, nil))
+	if w.drain(); w.State().Subjects != 2 || w.State().Msgs != 2 {
 		t.Errorf("want one revision of both keys, got %+v", w.State())
+	}
+}
+
+func (w *largeWorld) drain() {
+	w.t.Helper()
+	for more := true; more; w.open() {
+		more = w.apply(EncodeExpireSome(999)).Purged == 999
+	}
+}
+
+// checkKeys compares the keys that a range, a subject listing and a multi-key get return.
+func (w *largeWorld) checkKeys(want ...string) {
+	w.t.Helper()
+	var keys []string
+	_, _, err := w.s.Range(KeyRange{ExaminedMax: 2 * largeKeys}, func(m *storage.Message) bool {
+		keys = append(keys, m.Subject)
+		return true
+	})
+	if must(w.t, err); !slices.Equal(keys, want) {
+		w.t.Errorf("a range has %d keys, want %v", len(keys), want)
+	}
+	for i, key := range want {
+		state, total, err := w.s.Describe(Details{SubjectsFilter: "k.*", Offset: i, Limit: 1})
+		if must(w.t, err); total != len(want) || len(state.Subjects) != 1 || state.Subjects[key] != 1 {
+			w.t.Errorf("page %d of %d is %v, want one revision of %s", i, total, state.Subjects, key)
+		}
+	}
+	held, seqs, _, err := w.s.MultiLast([]string{"k.*"}, 0, len(want))
+	must(w.t, err)
+	if held.Release(); len(seqs) != len(want) {
+		w.t.Errorf("a multi-key get found %v, want %v", seqs, want)
+	}
+}
+
+func TestLongerTTLRevivesNoKey(t *testing.T) {
+	for _, ttls := range [][]time.Duration{{0}, {time.Hour}, {time.Hour, 0, 2 * time.Hour}} {
+		w := newLargeWorld(t, 1, "")
+		w.apply(AppendPublish(nil, "k.kept", []byte(header.Line+"Nats-TTL: never\r\n\r\n"), nil))
+		w.config.MaxAge = time.Minute
+		w.configure()
+		w.now += 2 * time.Minute
+		w.apply(AppendPublish(nil, "k.young", nil, nil), EncodeExpireSome(1))
+		for _, w.config.MaxAge = range ttls {
+			w.configure()
+			w.checkKeys("k.kept", "k.young")
+		}
+		if w.open(); w.s.OriginState().KeptFrom != 0 {
+			t.Error("mirrors are told that no key is omitted")
+		}
+		w.now += 2 * time.Minute // beyond the former TTL of k.young
+		w.drain()
+		w.checkKeys("k.kept", "k.young")
+		if at, due := w.s.NextDeadline(); w.State().Msgs != 2 || due != (w.config.MaxAge > 0) || due && at <= int64(w.now) {
+			t.Errorf("TTLs %v left %v, due at %d", ttls, w.s, at)
+		}
+	}
+}
+
+func TestLongerTTLOfOlderFormatKeepsKeys(t *testing.T) {
+	w := newWorld(t)
+	w.configure(`{"max_age":1000000000}`)
+	w.apply(AppendPublish(nil, "a.1", nil, nil))
+	w.now += time.Minute
+	if w.configure(`{}`); w.apply(EncodeExpire())[0].Purged != 0 {
+		t.Error("a released log replays differently")
+	}
+}
+
+func TestListingSkipsExpiredHistory(t *testing.T) {
+	w := newLargeWorld(t, 2, "")
+	w.config.MaxAge, w.config.AllowMsgTTL = time.Minute, false
+	w.configure()
+	w.now += time.Hour
+	w.apply(AppendPublish(nil, "k.7", nil, nil), EncodeExpireSome(1))
+	w.checkKeys("k.7")
+}
+
+func TestLowerTotalsTakeSteps(t *testing.T) {
+	for _, history := range []int64{1, 2} {
+		w := newLargeWorld(t, 2, "")
+		w.config.MaxMsgsPerSubject, w.config.MaxMsgs = history, 10
+		w.configure()
+		w.apply(AppendPublish(nil, "k.during", nil, nil))
+		w.drain()
+		w.apply(AppendPublish(nil, "k.after", nil, nil))
+		if _, due := w.s.NextDeadline(); due || w.State().Msgs != 10 || w.State().FirstSeq != 2*largeKeys-7 {
+			t.Errorf("history %d: more is due: %v; %v", history, due, w.s)
+		}
+	}
+}
+
+func TestUpgradedBucketTakesSteps(t *testing.T) {
+	w := newLargeWorld(t, 1, "")
+	if w.apply(EncodeConfigure(&Configure{Config: w.config, Revision: 2})); !w.s.NeedsTracking() {
+		t.Fatal("a large bucket stays in the older format")
+	}
+	w.apply([]byte{byte(KindTrackVanished)})
+	if w.open(); w.s.NeedsTracking() {
+		t.Error("the command is still needed")
+	}
+	w.apply(EncodePurge(&Purge{Filter: "k.*", Seq: 11, Most: 250}))
+}
+
+func (t meteredTx) Count(filters []string, from uint64, lastOnly bool) uint64 {
+	return t.meter.Count(filters, from, lastOnly)
+}
+
+func TestDurableStartsWithoutSearch(t *testing.T) {
+	w := newLargeWorld(t, 2, "")
+	const create = `{"lazy":true,"config":{"name":"d","deliver_policy":"last_per_subject","filter_subject":"k.*"}}`
+	w.apply(append([]byte{byte(KindConsumer)}, create...))
+	if e, _ := w.s.Consumers().Get("d"); e.Start.Seq != 1 || e.Start.Snap != 2*largeKeys {
+		t.Errorf("start: %+v", e.Start)
+	}
+}
+
+func TestRetainedKeysAreListedOnce(t *testing.T) {
+	for _, kind := range retainEngines {
+		w := newRetainWorld(t, kind, retainConfig(2, "1h"))
+		for i, key := range retainKeys {
+			for range 1 + 8*i { // Some are passed with a seek.
+				w.apply(AppendPublish(nil, key, nil, nil))
+			}
+		}
+		w.apply(EncodePurge(&Purge{}))
+		want := slices.Sorted(slices.Values(retainKeys))
+		if got := changelog.OpenArchive(w.engine).Keys("k.>", "", len(want)); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", kind, got, want)
+		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
-// KindTrackVanished makes a bucket keep a changelog.Vanished, as Configure.Stepwise does. It is for buckets that were
+// KindTrackVanished sets Configure.Stepwise, so that a bucket also keeps a changelog.Vanished. It is for buckets that were
 // last configured before meta.FormatSteps, and needs that format.
 const KindTrackVanished Kind = 56
 
@@ -15,11 +15,22 @@ func (set *settings) issuesRevisions() bool {
 	return set != nil && strings.HasPrefix(set.Config.Name, "KV_") && set.Config.Mirror == nil && !set.Config.Restoring()
 }
 
-// NeedsTracking reports whether the bucket has strict resumes and lacks a KindTrackVanished command. Any goroutine may
-// call it.
+// NeedsTracking reports whether the bucket lacks a KindTrackVanished command, and has strict resumes or is Large. Any
+// goroutine may call it.
 func (s *Stream) NeedsTracking() bool {
 	set := s.settings.Load()
-	return s.vanished.Load() == nil && set.issuesRevisions() && set.Config.StrictResume()
+	return set.issuesRevisions() && (!set.Stepwise || s.vanished.Load() == nil) &&
+		(set.Config.StrictResume() || s.Large())
+}
+
+// beginSteps applies KindTrackVanished.
+func (a *apply) beginSteps() {
+	if a.set != nil && !a.set.Stepwise {
+		set := *a.set
+		set.Stepwise = true
+		a.saveSettings(&set)
+	}
+	a.trackVanished()
 }
 
 // trackVanished starts or ends the tracking to match the configuration.

@@ -175,6 +175,7 @@ func (s *Service) CreateCommand(cmd *consumer.Create) []byte {
 		cmd.Created = s.clock.now()
 	}
 	cmd.Sweep = s.opts.Understands(meta.FormatConsumers)
+	cmd.Lazy = s.opts.Understands(meta.FormatSteps)
 	cmd.Flow = cmd.Config.AckPolicy == api.AckFlowControl // Validation has refused it if a server lacks support.
 	return append([]byte{byte(stream.KindConsumer)}, cmd.Encode()...)
 }

@@ -95,7 +95,7 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 		if d.stream.ReadKey(q.last, g.onIndex); !g.met.Swap(true) {
 			return
 		}
-	case SkipsExpired(d.stream.Config(), q.request):
+	case SkipsExpired(d.stream.Config(), q.request), len(q.request.MultiLast) > 0 && stream.Skippable(d.stream.Config(), false):
 		if d.stream.ReadSkipping(q.request.LastFor, g.onIndex); !g.met.Swap(true) {
 			return
 		}

@@ -95,23 +95,30 @@ func (a *Archive) indexedAbove(prefix string, floor, high uint64) uint64 {
 }
 
 // subjects calls fn, in byte order, for the subjects in the key index that sort after after and begin with the filter's
-// literal prefix, until fn returns false. fn must check the rest of the filter, and may write. A key that has only
-// linked records is not in the index; the caller finds it in the engine.
+// literal prefix, until fn returns false. fn must check the rest of the filter, and must not write. A key that has
+// only linked records is not in the index; the caller finds it in the engine.
 func (a *Archive) subjects(filter, after string, fn func(subj string) bool) {
 	prefix := keyPrefix(filter)
 	if subject.HasWildcard(filter) {
 		prefix = auxKey + escape(filter[:strings.IndexAny(filter, "*>")])
 	}
-	for {
-		var next string
+	// A seek costs far more than a step, so it is used only to pass a key with many entries.
+	for seek := true; seek; {
+		seek = false
+		entries := 0
 		a.r.AuxFrom(prefix, auxKey+escape(after)+"\x01", func(key string, _ []byte) bool {
-			next = unescaper.Replace(key[len(auxKey) : len(key)-9])
-			return false
+			subj := key[len(auxKey) : len(key)-9]
+			if strings.IndexByte(subj, 1) >= 0 {
+				subj = unescaper.Replace(subj)
+			}
+			if subj == after {
+				entries++
+				seek = entries == anchorScanMax
+				return !seek
+			}
+			after, entries = strings.Clone(subj), 0
+			return fn(after)
 		})
-		if next == "" || !fn(next) {
-			return
-		}
-		after = next
 	}
 }
 

@@ -106,6 +106,10 @@ type Create struct {
 	// Sweep makes an interest stream drop the messages that no consumer wants after a change of filters. It needs
 	// meta.FormatConsumers.
 	Sweep bool `json:"sweep,omitempty"`
+
+	// Lazy leaves the search for the first message of a last_per_subject consumer on a large stream to its cursor, which
+	// runs outside the log entry. It needs meta.FormatSteps.
+	Lazy bool `json:"lazy,omitempty"`
 }
 
 // Gone is the command that deletes a consumer. With Created it concerns that one only and not a
@@ -212,14 +216,23 @@ func (g *Registry) Create(tx storage.Tx, body []byte, stream *api.StreamConfig, 
 	if stream.MaxConsumers > 0 && g.entries.Len() >= stream.MaxConsumers {
 		return nil, api.ErrMaximumConsumers
 	}
+	cmd.Lazy = cmd.Lazy && stream.Retention == api.LimitsRetention // Elsewhere the start decides which messages are kept.
 	return g.add(tx, &cmd, stamp), nil
 }
 
+// searchedMsgsMax is the size of a stream above which Create.Lazy applies. Replicas must agree on it.
+const searchedMsgsMax = 8192
+
 func (g *Registry) add(tx storage.Tx, cmd *Create, stamp int64) *Entry {
 	cfg := cmd.Config
-	start := StartOf(tx, &cfg)
-	if cmd.From > 0 {
+	var start Start
+	switch st := tx.State(); {
+	case cmd.From > 0:
 		start = Start{Seq: cmd.From}
+	case cmd.Lazy && cfg.DeliverPolicy == api.DeliverLastPerSubject && st.Msgs > max(st.Subjects, searchedMsgsMax):
+		start = Start{Seq: st.FirstSeq, Snap: st.LastSeq}
+	default:
+		start = StartOf(tx, &cfg)
 	}
 	e := &Entry{Config: cfg, Created: cmp.Or(cmd.Created, stamp), Start: start, acks: newAcks(ruleOf(&cfg), start.Seq)}
 	g.entries.Set(e.Name(), e)

@@ -1,0 +1,61 @@
+package jetstream
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// largestChange records the most removals of one log entry.
+type largestChange struct{ atomic.Int64 }
+
+func (*largestChange) Replaced(storage.Reader) {}
+
+func (c *largestChange) Changed(_ storage.Reader, events []stream.Event) {
+	var n int64
+	for _, e := range events {
+		if e.Removed {
+			n++
+		}
+	}
+	c.Store(max(c.Load(), n))
+}
+
+func TestLargeRequestsTakeSteps(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, nil)
+	const settings = `"name":"KV_b","subjects":["$KV.b.>"],"max_msgs_per_subject":2,"storage":"memory"`
+	s.create("{" + settings + "}")
+	for i := range 20_000 {
+		if key, value := fmt.Sprint("$KV.b.", i%10_000), fmt.Sprint("v", i+1); i%2000 == 1999 {
+			s.request(key, "", value)
+		} else {
+			s.account.Publish(nil, key, "", nil, []byte(value))
+		}
+	}
+	m, largest := s.cluster.Stream("$G", "KV_b").Machine(), new(largestChange)
+	if err := m.Observe(largest, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	defer m.Unobserve(largest)
+	const durable = `"durable_name":"d","deliver_policy":"last_per_subject","filter_subject":"$KV.b.>","ack_policy":"explicit"`
+	for _, c := range []struct{ subject, body, want string }{
+		{"CONSUMER.CREATE.KV_b.d", `{"stream_name":"KV_b","config":{` + durable + `}}`, `"num_pending":10000,`},
+		{"CONSUMER.MSG.NEXT.KV_b.d", "1", "v10001"},
+		{"STREAM.PURGE.KV_b", `{"filter":"$KV.b.*","keep":9000}`, `"purged":11000`},
+		{"CONSUMER.MSG.NEXT.KV_b.d", "1", "v11001"},
+		{"STREAM.UPDATE.KV_b", "{" + settings + `,"max_msgs":5}`, `"max_msgs":5`},
+		{"STREAM.MSG.GET.KV_b", `{"next_by_subj":"$KV.b.>"}`, `"seq":19996`},
+	} {
+		if reply := s.request("$JS.API."+c.subject, "", c.body); !strings.Contains(reply.data, c.want) {
+			t.Errorf("%s: got %v, want %s", c.subject, reply, c.want)
+		}
+		if n := largest.Swap(0); n > purgeMost {
+			t.Errorf("%s: one log entry had %d removals", c.subject, n)
+		}
+	}
+}
