@@ -22,9 +22,9 @@ const (
 type inflight struct {
 	incarnation uint64
 	batches     map[uint64]*pack // by counter
-	bytes       int
-	last        uint64 // counter of the last batch proposed
-	rounds      int    // rounds whose last batch is in flight
+	bytes       int              // 0 only without batches; cheaper to test than the map
+	last        uint64           // counter of the last batch proposed
+	rounds      int              // rounds whose last batch is in flight
 	pipeline    pipeline
 	gather      gather.Policy // delays the next round so that more commands can join it
 	gatherUntil time.Duration // when that delay ends, on the shard's clock
@@ -64,7 +64,7 @@ func (f *inflight) remove(p *pack) {
 }
 
 // roundInFlight reports whether the most recently proposed batch is still in flight.
-func (f *inflight) roundInFlight() bool { return f.batches[f.last] != nil }
+func (f *inflight) roundInFlight() bool { return f.bytes > 0 && f.batches[f.last] != nil }
 
 // find returns the in-flight batch that an entry carries, or nil.
 func (f *inflight) find(e *pb.Entry) *pack {
@@ -81,7 +81,7 @@ func (f *inflight) find(e *pb.Entry) *pack {
 // noteAppended records the log positions of this replica's batches, so that a batch overwritten by another entry can be
 // reported as definitely lost.
 func (f *inflight) noteAppended(entries []*pb.Entry) {
-	if len(f.batches) == 0 {
+	if f.bytes == 0 {
 		return
 	}
 	for _, e := range entries {
@@ -112,7 +112,7 @@ func (f *inflight) refuseAll(err error) { f.refuse(err, func(*pack) bool { retur
 
 // refuse fails the selected batches with err, in proposal order.
 func (f *inflight) refuse(err error, which func(*pack) bool) {
-	if len(f.batches) == 0 {
+	if f.bytes == 0 {
 		return
 	}
 	var refused []*pack

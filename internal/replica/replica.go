@@ -61,8 +61,9 @@ type Config struct {
 	// LogOnly opens a member that has its log and not its state, see logonly.go. Machine is nil then.
 	LogOnly bool
 
-	// DelayFrom is how many rounds a tick may have before a member may be sent entries later, or be spared the heartbeats of
-	// reads: see delay.go and confirm.go. 0: as many as suit production, -1: none.
+	// DelayFrom is the number of rounds per tick above which a member's appends and read heartbeats may be deferred; see
+	// delay.go and confirm.go. 0 selects the default. With -1, the replica always behaves as under load, and also
+	// skips ticks (lazytick.go).
 	DelayFrom int
 
 	// Watched reports whether a watcher or other consumer runs on this replica. If none does, a busy leader may send
@@ -155,6 +156,7 @@ type Replica struct {
 	awaitsBulk  bool // the replica is waiting for its turn in its account's BulkQueue
 	failed      error
 	ticks       uint64
+	lazy        lazyTicks
 	soft        raft.SoftState // as of the last Ready; RawNode.BasicStatus allocates
 	hard        wal.HardState  // as of the last Ready
 	unwritten   wal.HardState  // what Raft wants kept, if the log has not been given it; else zero
@@ -288,7 +290,7 @@ func (r *Replica) tick() {
 	defer r.rescue()
 	r.ticks++
 	r.quiescence.considerQuiescing()
-	r.raft.Tick()
+	r.tickRaft()
 	r.guard.tickGuard()
 	r.candidate.campaignFirst()
 	r.candidate.forgetRemovedLeader()
@@ -318,6 +320,7 @@ func (r *Replica) step(m *pb.Message) {
 	if err := r.raft.Step(m); err != nil && err != raft.ErrProposalDropped && err != raft.ErrStepPeerNotFound {
 		r.cfg.logger().Debug("Raft refused a message", "type", m.GetType().String(), "error", err)
 	}
+	r.noteTimerReset(m)
 	if m.GetType() == pb.MsgTimeoutNow {
 		r.candidate.deferCampaign(m)
 	}

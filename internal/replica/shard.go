@@ -243,25 +243,14 @@ func (s *Shard) tick() {
 			continue
 		}
 		awake = append(awake, r)
-		if r.tick(); r.needsTurnAfterTick() {
+		if !r.skipTick() {
+			r.tick()
 			s.touch(r)
 		}
 	}
 	clear(s.ticking[len(awake):])
 	s.ticking = awake
 	s.checkQuiesced()
-}
-
-// needsTurnAfterTick is false for a follower that has just had a turn, hears its leader and has nothing pending. With
-// many busy groups, such turns would outnumber those that do work.
-func (r *Replica) needsTurnAfterTick() bool {
-	following := r.lead != 0 && r.lead != r.cfg.ID && r.ticks-min(r.candidate.heardLead, r.quiescence.busy) <= heartbeatTicks
-	if !following || r.failed != nil || r.held || len(r.reads.waiting)+len(r.reads.early) > 0 {
-		return true
-	}
-	defer r.rescue()
-	st := r.status.Load()
-	return st.Quiesced || st.CutOff || len(st.Members) > 0 || r.raft.HasReady()
 }
 
 // late notes that members of the replica wait for news, or for entries.
@@ -329,6 +318,7 @@ func (s *Shard) settle() {
 			r.collect(&s.out)
 			called := len(r.reads.known) > 0 // Only a callback can give Raft new work after collect.
 			r.reads.releaseReads()
+			r.planTicks()
 			if r.publish() {
 				s.env.LeaderChanged(r)
 				called = true

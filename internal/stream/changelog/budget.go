@@ -10,10 +10,11 @@ import (
 const DefaultBytes = 64 << 20
 
 const (
-	chunkBytesMin = 512
-	chunkBytesMax = 128 << 10
-	chunkOverhead = 128 // the chunk itself and its place in the list
-	orphanBytes   = 80  // one map entry and one list entry, without the subject
+	chunkBytesMin     = 512
+	chunkBytesDoubled = 4 << 10 // up to this size, each chunk doubles its log
+	chunkBytesMax     = 128 << 10
+	chunkOverhead     = 128 // the chunk itself and its place in the list
+	orphanBytes       = 80  // one map entry and one list entry, without the subject
 )
 
 // Budget bounds the memory of all change logs of a server. It evicts from the largest log. A busy bucket can therefore
@@ -82,7 +83,7 @@ func (l *Log) Forget() {
 // already be evicted when grow returns.
 func (b *Budget) grow(l *Log, size, average int) *chunk {
 	b.mu.Lock()
-	target := int(min(max(l.bytes/8, chunkBytesMin), chunkBytesMax))
+	target := int(min(max(l.bytes/8, min(l.bytes, chunkBytesDoubled, b.limit/int64(8*max(1, len(b.logs)))), chunkBytesMin), chunkBytesMax))
 	b.mu.Unlock()
 	n := max(1, target/(average+entryBytes))
 	return b.add(l, n, size+(n-1)*(average+average/16), nil)
