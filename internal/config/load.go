@@ -68,6 +68,7 @@ func Load(f *Flags) (*Config, error) {
 		}
 		l.cfg.File, l.cfg.Digest, l.cfg.Warnings = f.ConfigFile, digest, repeatedKV(files)
 		l.repeatsUnknown = !recoverOverridden(root, files)
+		l.warnOfAccountHashes(root)
 		l.root(root)
 	} else {
 		l.cfg.JetStream.Enabled = !f.AsNATS

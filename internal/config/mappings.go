@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -88,4 +89,22 @@ func (r mappingReader) check(v value, m Mapping) bool {
 		}
 	}
 	return len(r.errs) == before
+}
+
+// accountHashCall matches the functions that nats-server 2.15.4 expands in mappings, imports, exports and a leaf's denials.
+var accountHashCall = regexp.MustCompile(`(?i)\{\{\s*account-hash[a-z-]*\s*\(\s*\)\s*}}`)
+
+// warnOfAccountHashes reports each such call in v, because it would otherwise pass for a literal token.
+func (r *reader) warnOfAccountHashes(v value) {
+	text, _ := v.raw.(string)
+	if call := accountHashCall.FindString(v.key + "." + text); call != "" {
+		r.warn(v, "the subject function %s is not supported in this server; write the literal subject instead", call)
+	}
+	children := v.members()
+	if _, ok := v.raw.([]any); ok {
+		children = v.elements()
+	}
+	for _, child := range children {
+		r.warnOfAccountHashes(child)
+	}
 }
