@@ -45,10 +45,10 @@ check: build ## A few minutes: the server and the tool without clusters, and the
 	go run ./test/run -short -tags invariants ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
 
-test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests and simulations), and the Go, JavaScript and C clients.
+test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests, simulations and scenario), and the Go, JavaScript and C clients.
 	go vet -tags invariants,faults ./...
 	cd bench && go test .
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)|^TestProduction$$' ./...
 
 test-full: build deps ## The Go tests with every seed, byte and call that "make test" samples, and the long ones that it leaves out.
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -tags invariants -timeout 60m ./...
@@ -60,7 +60,7 @@ lint: ## Formatting and static analysis.
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
 	CGO_ENABLED=1 go run ./test/run -race -trimpath -tags pebblegozstd -short -vet=off -timeout 40m $(RACE)
 
-cores: build deps ## Clusters whose servers have eight processors, and so several shards for each account.
+cores: build deps ## The client suites and the production scenario, on servers with eight processors, and so several shards for each account.
 	GOMAXPROCS=8 CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p 1 -parallel 4 -count=1 -short -vet=off -tags invariants \
 		-run 'TestOnThreeServers|TestProduction' ./compat ./test/production
 
@@ -88,7 +88,7 @@ bench: build ## Measure cleat beside nats-server and etcd, and rewrite the manua
 	cd bench && go run . $(ARGS)
 
 pgo: build ## Regenerate cmd/cleat/default.pgo, the CPU profile that optimizes every build of the server. Needs an idle machine.
-	cd bench && go run . -peers=false -rounds 1 -for 4s -only '^(put|get|watch|secure|rocksdb)$$' -profile ../cmd/cleat/default.pgo
+	cd bench && go run . -peers=false -rounds 1 -for 4s -only '^(put|get|watch|secure|thousand|rocksdb)$$' -profile ../cmd/cleat/default.pgo
 
 release: ## Archives, packages, a container image, checksums: in dist/. VERSION=v1.2.3, by default that of the commit's tag.
 	cd release && go run . -version "$(VERSION)"
