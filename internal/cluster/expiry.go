@@ -101,6 +101,7 @@ const (
 	// The messages that one command expires, so that it delays other writes by no more than tens of milliseconds.
 	expireStep      = 1024
 	expireStepRocks = 256
+	retainedCost    = 4 // divides them in a retention window, where each removal also adds and trims records
 )
 
 // errBacklog ends a round of expiry that has left expired messages.
@@ -280,6 +281,9 @@ func (s *Stream) expireFor(length time.Duration) error {
 		if s.c.Understands(meta.FormatSteps) {
 			if limit = expireStep; s.Config().Engine() == api.StorageRocksDB {
 				limit = expireStepRocks
+			}
+			if s.Config().Retain() > 0 {
+				limit /= retainedCost
 			}
 			limit = min(limit+2*s.expiry.written.Load(), stream.ExpireMax) // A write can expire twice: as a value and as a marker.
 			command = stream.EncodeExpireSome(limit)
