@@ -23,6 +23,7 @@ import (
 var (
 	revisions = flag.Int("revisions", 300_000, "the revisions in the retention window")
 	slowest   = flag.Duration("slowest", 500*time.Millisecond, "fail if a put takes longer")
+	removals  = flag.Bool("removals", false, "measure only the compaction, the mass expiry and the shorter window")
 )
 
 // BenchmarkBystander reports the slowest put of clients that only write their own keys, during each kind of maintenance
@@ -32,11 +33,13 @@ func BenchmarkBystander(b *testing.B) {
 		b.Run(engine, func(b *testing.B) {
 			r := newRun(b, Bucket{Name: "aged", Engine: engine, Revisions: *revisions, Markers: min(300_000, *revisions*3/10), QuietKeys: 2000})
 			r.measure("nothing", func() { time.Sleep(3 * time.Second) })
-			r.measure("rolling restart", r.restart)
-			r.measure("listing", r.list)
-			r.measure("kv log", func() { r.cleat("kv", "log", r.Name, "--limit", "20"); r.cleat("kv", "log", r.Name) })
-			r.measure("backup", func() { r.cleat("backup", "create", b.TempDir()) })
-			r.measure("rollback", r.prepareRollback())
+			if !*removals {
+				r.measure("rolling restart", r.restart)
+				r.measure("listing", r.list)
+				r.measure("kv log", func() { r.cleat("kv", "log", r.Name, "--limit", "20"); r.cleat("kv", "log", r.Name) })
+				r.measure("backup", func() { r.cleat("backup", "create", b.TempDir()) })
+				r.measure("rollback", r.prepareRollback())
+			}
 			r.measure("compaction", r.compact)
 			r.measure("mass expiry", r.prepareExpiry())
 			r.measure("shorter window", r.shorten)
