@@ -94,7 +94,7 @@ func (r mappingReader) check(v value, m Mapping) bool {
 // accountHashCall matches the functions that nats-server 2.15.4 expands in mappings, imports, exports and a leaf's denials.
 var accountHashCall = regexp.MustCompile(`(?i)\{\{\s*account-hash[a-z-]*\s*\(\s*\)\s*}}`)
 
-// warnOfAccountHashes reports each such call in v, because it would otherwise pass for a literal token.
+// warnOfAccountHashes warns of every account-hash function in v. This server would treat it as a literal subject token.
 func (r *reader) warnOfAccountHashes(v value) {
 	text, _ := v.raw.(string)
 	if call := accountHashCall.FindString(v.key + "." + text); call != "" {
