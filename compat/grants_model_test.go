@@ -673,10 +673,11 @@ func (way *grantsWay) run(t *testing.T, r *rand.Rand, buckets []grantsTrial, rou
 		}
 		for _, x := range buckets {
 			x.js = js
+			named(x.bucket, "probe") // While a leaf reconnects, "no responders" repeats the request's subject.
 			eventually(t, "the way is open", func() bool {
 				short, cancel := context.WithTimeout(x, time.Second)
 				defer cancel()
-				_, err := nc.RequestWithContext(short, x.api+"DIRECT.GET."+x.stream()+"."+x.subject("c"), nil)
+				_, err := nc.RequestWithContext(short, x.api+"DIRECT.GET."+x.stream()+"."+x.subject("probe"), nil)
 				_, info := js.AccountInfo(short)
 				return err == nil && info == nil
 			})
