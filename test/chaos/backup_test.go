@@ -126,7 +126,9 @@ func newBackupDrill(t *testing.T) *backupDrill {
 	d.s3, err = minio.New(addr, &minio.Options{Creds: credentials.NewStaticV4(drillKey, drillSecret, ""), Region: "us-east-1"})
 	d.ok(err)
 	d.until("create the S3 bucket", func() error { return d.s3.MakeBucket(t.Context(), drillBucket, minio.MakeBucketOptions{}) })
-	d.until("write to S3", func() error { return d.put("ready", []byte("x")) })
+	for range 2 { // The first write makes SeaweedFS create volumes, which holds up the next for about 15 s.
+		d.until("write to S3", func() error { return d.put("ready", make([]byte, 1000)) })
+	}
 
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
 	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }
@@ -196,7 +198,7 @@ func (d *backupDrill) run(args ...string) []byte {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		d.Fatalf("%v: %v\n%s%s", args, err, out, &stderr)
+		d.Fatalf("%v: %q\n%v\n%s", err, &stderr, args, out)
 	}
 	d.Logf("%s: %v, %d MiB", args[0], time.Since(began).Round(time.Millisecond), cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss>>10)
 	return out

@@ -46,7 +46,7 @@ const copyDelayMax = 5 * time.Minute
 // streams in which an acknowledgement removes the message, and finally the other streams, from a later survey.
 func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, err error) {
 	if !w.saved.begun {
-		if err := w.saveHead(ctx); err != nil {
+		if err := w.begin(ctx); err != nil {
 			return nil, err
 		}
 	}

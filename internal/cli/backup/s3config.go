@@ -64,7 +64,7 @@ func openS3(location string, o TargetOptions) (Target, error) {
 	if o.Unsigned {
 		creds = credentials.NewStaticV4("", "", "")
 	}
-	t.options = minio.Options{Creds: creds, Secure: secure, Transport: transport, MaxRetries: s3Attempts, Region: set.region}
+	t.options = minio.Options{Creds: creds, Secure: secure, Transport: outcomeTransport{transport}, MaxRetries: s3Attempts, Region: set.region}
 	if t.options.BucketLookup, err = addressingStyle(set.profile); err != nil {
 		return nil, err
 	}
