@@ -165,6 +165,13 @@ func spreadPuts(t *trial) (metrics, error) {
 	return long.closedLoop(loopSpec{op: opPut, conns: 64, window: 1, size: valueBytes, keys: keySpace, buckets: t.cluster.workload.buckets})
 }
 
+// retainedPuts runs long enough to include the checkpoints and compactions that follow the trimming of a full window.
+func retainedPuts(t *trial) (metrics, error) {
+	long := *t
+	long.warm, long.length = max(t.warm, 2*time.Second), max(t.length, 6*time.Second)
+	return puts(64, 1, valueBytes)(&long)
+}
+
 // idle counts a second as one operation.
 func idle(t *trial) (metrics, error) {
 	time.Sleep(7 * time.Second) // Groups quiesce after five idle seconds.

@@ -61,7 +61,7 @@ var suite = []*workload{
 	{name: "zones", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64, put64}},
 	{name: "zones-read-leases", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64},
 		bucket: map[string]string{"cleat.reads": "lease"}, without: peers},
-	{name: "secure", servers: 3, secure: true, keys: 10_000, overwrites: windowPuts, steps: []step{get64, put64},
+	{name: "secure", servers: 3, secure: true, keys: 10_000, overwrites: windowPuts, steps: []step{get64, {"put-64", retainedPuts}},
 		bucket:  map[string]string{"cleat.audit": "true", "cleat.retain": "24h", "cleat.retain_bytes": fmt.Sprint(windowBytes)},
 		without: []kind{etcd}},
 	{name: "thousand", servers: 3, buckets: 1000, steps: []step{{"spread", spreadPuts}}, without: []kind{natsFsync, etcd}},
