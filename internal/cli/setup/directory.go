@@ -11,11 +11,13 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
 )
 
 // The entries of a cluster's directory, besides one subdirectory for each host.
 const (
 	stateFile        = ".cleat-init"
+	journalFile      = ".cleat-init-journal" // lines of "DIGEST NAME": what unfinished runs were about to write
 	authorityFile    = "ca.pem"
 	authorityKeyFile = "ca-key.pem"
 	usersFile        = "users.conf"
@@ -40,6 +42,7 @@ type state struct {
 type directory struct {
 	root      string
 	state     state
+	journal   []byte
 	pending   []change
 	conflicts []string // edited files whose generated version has changed too
 	err       error    // the first failure; it prevents the commit
@@ -66,7 +69,19 @@ func openDirectory(dir string) (*directory, error) {
 			return nil, fmt.Errorf("%s is corrupt; restore it from a copy of the directory: %w", filepath.Join(dir, stateFile), err)
 		}
 	}
+	d.replayJournal()
 	return d, d.err
+}
+
+// replayJournal records the files of interrupted runs as generated. As edits, their certificates would never be renewed.
+func (d *directory) replayJournal() {
+	d.journal, _ = d.read(journalFile)
+	for line := range strings.Lines(string(d.journal)) {
+		sum, name, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if current, exists := d.read(name); exists && digest(current) == sum {
+			d.state.Digests[name] = sum
+		}
+	}
 }
 
 func (d *directory) fail(err error) { d.err = cmp.Or(d.err, err) }
@@ -126,6 +141,14 @@ func (d *directory) commit() error {
 		return d.err
 	}
 	for _, c := range d.pending {
+		if c.source == c.name {
+			d.journal = fmt.Appendf(d.journal, "%s %s\n", digest(c.data), c.name)
+		}
+	}
+	if err := d.write(change{name: journalFile, mode: secret, data: d.journal}); err != nil {
+		return err
+	}
+	for _, c := range d.pending {
 		if err := d.write(c); err != nil {
 			return err
 		}
@@ -137,7 +160,10 @@ func (d *directory) commit() error {
 	if err != nil {
 		return err
 	}
-	return d.write(change{name: stateFile, mode: secret, data: append(text, '\n')})
+	if err := d.write(change{name: stateFile, mode: secret, data: append(text, '\n')}); err != nil {
+		return err
+	}
+	return os.Remove(filepath.Join(d.root, journalFile))
 }
 
 func (d *directory) write(c change) error {

@@ -148,3 +148,25 @@ func TestEveryPlaceholderIsFilled(t *testing.T) {
 		}
 	}
 }
+
+func TestInterruptedRunLeavesNoEdits(t *testing.T) {
+	dir, now := t.TempDir(), time.Now()
+	for _, blocked := range []string{hosts[1], prometheusDir} { // A dangling link reads as missing, but fails a write.
+		link := filepath.Join(dir, blocked)
+		if err := os.Symlink("nowhere", link); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Run(dir, Options{Hosts: hosts}, now); err == nil || files(dir)[hosts[0]+"/server-key.pem"] == "" {
+			t.Fatalf("the run did not fail midway: %v", err)
+		}
+		os.Remove(link)
+	}
+	if all, warnings := run(t, dir, Options{Hosts: hosts}, now); strings.Contains(warnings, "edit") || all[journalFile] != "" {
+		t.Errorf("warnings: %s; journal: %s", warnings, all[journalFile])
+	}
+	later := now.AddDate(3, 0, 0)
+	run(t, dir, Options{}, later)
+	for _, host := range hosts {
+		checkHost(t, dir, host, later)
+	}
+}
