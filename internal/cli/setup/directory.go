@@ -73,7 +73,8 @@ func openDirectory(dir string) (*directory, error) {
 	return d, d.err
 }
 
-// replayJournal records the files of interrupted runs as generated. As edits, their certificates would never be renewed.
+// replayJournal records the files that interrupted runs wrote. Otherwise they would look like an operator's edits, and
+// an edited certificate is never renewed.
 func (d *directory) replayJournal() {
 	d.journal, _ = d.read(journalFile)
 	for line := range strings.Lines(string(d.journal)) {
