@@ -331,15 +331,13 @@ func closeRemoved(s *Stream) {
 	}
 }
 
-// learnIssued finds out which ids were issued before this server was started: as of the first time that it
-// hears from a majority of the meta group.
+// learnIssued waits until this server knows what the meta group had decided when it started, and wakes the reconciler.
 func (rc *reconciler) learnIssued() {
 	for loop.Await(rc.c.Ctx, rc.c.ReadMeta) != nil {
 		if !loop.Sleep(rc.c.Ctx, tickEvery) {
 			return
 		}
 	}
-	rc.issued.Store(rc.c.Meta().Issued())
 	rc.heard.Store(true)
 	rc.wake()
 }

@@ -14,12 +14,11 @@ type reconciler struct {
 	c    *Cluster
 	kick chan struct{} // wakes it
 
-	issued    atomic.Uint64 // the last id that was issued before this server was started; 0: not known yet
-	heard     atomic.Bool   // this server has just heard of what the meta group had decided when it was started
-	current   atomic.Bool   // a round has begun since, so no assignment that is acted on is older than that
-	caughtUp  atomic.Bool   // and the streams here match that
-	recorded  bool          // and what the log had lost is in their records
-	postponed []meta.Key    // streams that wait for that, see isSole and openLocal
+	heard     atomic.Bool // this server has just heard of what the meta group had decided when it was started
+	current   atomic.Bool // a round has begun since, so no assignment that is acted on is older than that
+	caughtUp  atomic.Bool // and the streams here match that
+	recorded  bool        // and what the log had lost is in their records
+	postponed []meta.Key  // streams that wait for that, see isSole and openLocal
 	changes   changeQueue
 	busy      []string    // accounts that wait for a hook, see runHook
 	backlog   atomic.Bool // changes were taken from the meta group and may not be reconciled yet
@@ -38,10 +37,9 @@ func (rc *reconciler) wake() { loop.Wake(rc.kick) }
 // isCurrent reports whether this server knows all that the meta group had decided when it was started.
 func (rc *reconciler) isCurrent() bool { return rc.current.Load() }
 
-// isNew reports whether an id was issued after this server was started: then whatever the log has lost
-// cannot have been of it.
+// isNew reports whether an id was certainly issued after this server started, so that no earlier process had data for it.
 func (rc *reconciler) isNew(id uint64) bool {
-	before := rc.issued.Load()
+	before := rc.c.issuedAtStart.Load()
 	return before != 0 && id > before
 }
 

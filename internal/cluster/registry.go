@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
@@ -19,6 +20,10 @@ type registry struct {
 	host      *host.Host
 	metaGroup *group // set before host.Meta returns a state machine
 	*accounts
+
+	// issuedAtStart is the last id that the meta group had issued when ReadMeta first succeeded, or 0 before that. It is
+	// set before any reader continues, so a stream that is created once the server is ready has later ids.
+	issuedAtStart atomic.Uint64
 
 	mu      sync.RWMutex
 	streams map[meta.Key]*Stream
@@ -100,6 +105,9 @@ func (reg *registry) ReadMeta(done func(error)) {
 	}
 	r.ReadIndex(func(err error) {
 		defer panics.Contain(reg.host.Options.Logger, "meta group read")
+		if err == nil {
+			reg.issuedAtStart.CompareAndSwap(0, reg.host.Meta().Issued())
+		}
 		done(err)
 	})
 }
