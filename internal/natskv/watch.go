@@ -249,7 +249,8 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 	var last *Entry
 	first, history := true, b.History
 	b.js.repeat(ctx, func(err error) { fn(nil, err) }, func(progress func()) error {
-		if o.Resume && !first {
+		resumes := o.Resume && !first
+		if resumes {
 			if o.UpdatesOnly && o.From == 0 {
 				o.From = b.Info.State.LastSeq + 1
 			}
@@ -264,7 +265,17 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 			history = now.History
 		}
 		first = false
-		return b.watchUntilError(ctx, o, func(e *Entry) {
+		w, err := b.Watch(ctx, o)
+		if err != nil {
+			return err
+		}
+		defer w.Stop()
+		if resumes { // If the history changed before the watch began, the next round decides again where to resume.
+			if now, err := b.Reopen(ctx); err != nil || now.History.ID != history.ID {
+				return err
+			}
+		}
+		return w.each(ctx, func(e *Entry) {
 			if progress(); o.Resume && e != nil {
 				last, o.From = e, e.Revision+1
 			}
@@ -283,12 +294,8 @@ func (b *Bucket) lost(ctx context.Context, seen *Entry) bool {
 	return err == nil && now.Revision != 0 && !now.Same(seen)
 }
 
-func (b *Bucket) watchUntilError(ctx context.Context, o WatchOptions, fn func(*Entry)) error {
-	w, err := b.Watch(ctx, o)
-	if err != nil {
-		return err
-	}
-	defer w.Stop()
+// each calls fn with every result of Next, up to the first error.
+func (w *Watcher) each(ctx context.Context, fn func(*Entry)) error {
 	for {
 		e, err := w.Next(ctx)
 		if err != nil {
