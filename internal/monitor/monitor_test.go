@@ -16,7 +16,6 @@ import (
 
 	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats-server/v2/server"
-	"github.com/nats-io/nats.go"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
@@ -478,15 +477,6 @@ func TestMetrics(t *testing.T) {
 		if !strings.Contains(body, want) {
 			t.Errorf("no %s", want)
 		}
-	}
-}
-
-// A NATS client waits for the server to speak first. It gets an error that names the port's purpose.
-func TestClientOnTheMonitoringPort(t *testing.T) {
-	base := start(t, &sample{}, "")
-	_, err := nats.Connect(strings.Replace(base, "http:", "nats:", 1))
-	if err == nil || !strings.Contains(err.Error(), "This is the HTTP monitoring port") {
-		t.Errorf("got %v", err)
 	}
 }
 

@@ -13,8 +13,16 @@ const silence = time.Second
 // user.
 const greeting = "INFO {}\r\n-ERR 'This is the HTTP monitoring port; connect to the client port, 4222 by default'\r\n"
 
+// greetingGrace is how long a NATS client has to read the greeting before the connection is reset. The silent peer may
+// instead be a browser with a spare connection. It would take the greeting for a response, even after an orderly close,
+// but it retries after a reset.
+const greetingGrace = 200 * time.Millisecond
+
 // wrongPortListener is an HTTP listener that sends an explanatory error to NATS clients that connect to it by mistake.
-type wrongPortListener struct{ net.Listener }
+type wrongPortListener struct {
+	net.Listener
+	resetAfter time.Duration
+}
 
 func (l wrongPortListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
@@ -22,10 +30,20 @@ func (l wrongPortListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	return &silentConn{c, time.AfterFunc(silence, func() {
-		// The write error is ignored, because it only means that the client has gone. Otherwise the client replies in
-		// the NATS protocol, and the HTTP server closes the connection as malformed.
-		_, _ = c.Write([]byte(greeting))
+		_, _ = c.Write([]byte(greeting)) // An error only means that the client has gone.
+		time.AfterFunc(l.resetAfter, func() { reset(c) })
 	})}, nil
+}
+
+// reset closes a connection with a TCP reset. It ignores errors, because the connection may be closed already.
+func reset(c net.Conn) {
+	if wrapper, ok := c.(interface{ NetConn() net.Conn }); ok {
+		c = wrapper.NetConn()
+	}
+	if tcp, ok := c.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0)
+	}
+	_ = c.Close()
 }
 
 // silentConn is a connection that has not sent anything yet.

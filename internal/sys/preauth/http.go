@@ -121,6 +121,9 @@ func unwrap(c net.Conn) *httpConn {
 	}
 }
 
+// NetConn returns the underlying connection.
+func (c *httpConn) NetConn() net.Conn { return c.Conn }
+
 // Read counts each line extra, because a short header takes far more memory once it is parsed.
 func (c *httpConn) Read(p []byte) (int, error) {
 	n, err := c.metered.Read(p)
