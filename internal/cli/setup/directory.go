@@ -172,7 +172,10 @@ func (d *directory) write(c change) error {
 	if err := os.MkdirAll(filepath.Dir(target), 0o755); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(target), ".tmp") // Its mode is 0600.
+	// The name is fixed, so that the next run removes what a killed one leaves, which may be a private key.
+	temporary := filepath.Join(filepath.Dir(target), "."+filepath.Base(target)+".tmp")
+	_ = os.Remove(temporary) // If it remains, the next call fails.
+	f, err := os.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_EXCL, secret)
 	if err != nil {
 		return err
 	}

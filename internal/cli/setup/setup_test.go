@@ -170,3 +170,15 @@ func TestInterruptedRunLeavesNoEdits(t *testing.T) {
 		checkHost(t, dir, host, later)
 	}
 }
+
+func TestRunRemovesTheTemporaryFileOfAKilledRun(t *testing.T) {
+	dir := t.TempDir()
+	run(t, dir, Options{Hosts: hosts}, time.Now())
+	left := hosts[0] + "/.server-key.pem.tmp"
+	if err := os.Rename(filepath.Join(dir, hosts[0], "server-key.pem"), filepath.Join(dir, left)); err != nil {
+		t.Fatal(err)
+	}
+	if all, _ := run(t, dir, Options{}, time.Now()); all[left] != "" {
+		t.Errorf("%s remains", left)
+	}
+}
