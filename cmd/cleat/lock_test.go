@@ -252,3 +252,15 @@ func TestLockInFullAccount(t *testing.T) {
 		t.Error(s.file("holder"))
 	}
 }
+
+func TestLockExplainsItsWaitAfterMemoryIsLost(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{Storage: jetstream.MemoryStorage})
+	s.exits(s.start("new", "lock", "B", "k", "--ttl", "1h", "--", "true"), 0)
+	s.check(s.server.Close())
+	s.startServer()
+	s.start("lost", "lock", "B", "k", "--ttl", "1h", "--", "true")
+	s.await("lost", "waiting for")
+	if got := s.file("lost"); !strings.Contains(got, "from before the bucket lost data") {
+		t.Errorf("got %q", got)
+	}
+}

@@ -205,9 +205,12 @@ func (c *contender) turnAt() time.Time {
 	case ahead < 0:
 		ahead = len(queue)
 	}
-	free := later(c.expiry(), c.rewound.Add(cmp.Or(c.rewoundTTL, c.TTL)))
+	free := later(c.expiry(), c.lostHolderExpiry())
 	return free.Add(time.Duration(min(ahead, turnsMax)) * turn)
 }
+
+// lostHolderExpiry returns the time by which a holder has stopped if a new history dropped its keys.
+func (c *contender) lostHolderExpiry() time.Time { return c.rewound.Add(cmp.Or(c.rewoundTTL, c.TTL)) }
 
 // owns reports whether the lock's key was written by this contender.
 func (c *contender) owns() bool {
@@ -241,6 +244,8 @@ func (c *contender) holder() string {
 		return "occupied by a value that is not a lock"
 	case c.value.Exists():
 		return fmt.Sprintf("held by %.80q", c.value.Value)
+	case time.Now().Before(c.lostHolderExpiry()):
+		return "possibly held, for up to one TTL, by a process from before the bucket lost data"
 	}
 	return "held by another process"
 }
