@@ -24,3 +24,14 @@ func Overlap() {
 		panic(err)
 	}
 }
+
+// Deferred is the reason that Long gives. It is the only reason for a skip that test/run accepts in CI.
+const Deferred = "deferred to make nightly"
+
+// Long leaves a test to "make nightly", which runs without -short.
+func Long(t testing.TB) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip(Deferred)
+	}
+}
