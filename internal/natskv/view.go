@@ -25,11 +25,16 @@ const (
 type Snapshot struct {
 	Keys     map[string]*Entry
 	Revision uint64 // of the latest change that it includes
+	Epoch    string // the ID of the bucket's History
+
+	// Vanished counts the keys that have left the view without a marker since FollowView began: by a stream purge, an
+	// expiry, a change of grants or a new epoch, or because the marker was compacted before the view saw it.
+	Vanished uint64
 }
 
 // with returns a copy of the snapshot with the changes applied.
 func (s *Snapshot) with(changes []*Entry) *Snapshot {
-	next := &Snapshot{maps.Clone(s.Keys), s.Revision}
+	next := &Snapshot{maps.Clone(s.Keys), s.Revision, s.Epoch, s.Vanished}
 	for _, e := range changes {
 		next.apply(e)
 	}
@@ -54,7 +59,7 @@ func (b *Bucket) FollowView(ctx context.Context, filter string, fn func(*Snapsho
 	v := &view{bucket: b, filter: filter}
 	b.js.repeat(ctx, func(err error) { fn(nil, err) }, func(progress func()) error {
 		return v.follow(ctx, func(s *Snapshot) {
-			if v.shown == nil || !maps.EqualFunc(s.Keys, v.shown.Keys, (*Entry).Same) {
+			if v.shown == nil || s.Epoch != v.shown.Epoch || !maps.EqualFunc(s.Keys, v.shown.Keys, (*Entry).Same) {
 				v.shown = s
 			}
 			progress()
@@ -116,7 +121,7 @@ func (v *view) follow(ctx context.Context, show func(*Snapshot)) error {
 
 // load reads the initial values. synced reports that the watcher's next change follows them.
 func (v *view) load(ctx context.Context, w *Watcher) (s *Snapshot, synced bool, err error) {
-	s, synced = &Snapshot{Keys: map[string]*Entry{}}, true
+	s, synced = &Snapshot{Keys: map[string]*Entry{}, Epoch: v.bucket.History.ID}, true
 	e, err := w.Next(ctx)
 	for ; e != nil; e, err = w.Next(ctx) {
 		s.apply(e)
