@@ -79,9 +79,10 @@ func (m *member) keep(ctx context.Context, report func(error)) {
 			report(nats.ErrConnectionClosed)
 			return
 		}
+		sent := time.Now()
 		err := attempts.Do(ctx, m.renew)
 		report(err)
-		if pause = m.ttl / renewalsPerTTL; natskv.Temporary(err) {
+		if pause = m.ttl/renewalsPerTTL - time.Since(sent); natskv.Temporary(err) {
 			pause = min(pause, time.Second/2)
 		}
 	}

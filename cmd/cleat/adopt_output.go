@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/adopt"
+	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -188,7 +189,7 @@ func (a *adoptRun) follow(ctx context.Context, once bool) error {
 		if err == nil {
 			err = a.m.Each(ctx, moves, round)
 		}
-		if once || err != nil && cli.ExitCode(err) != cli.ExitUnavailable {
+		if once || err != nil && !natskv.Recoverable(err) {
 			return err
 		}
 		if !loop.Sleep(ctx, followInterval) {

@@ -46,6 +46,17 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
+// Class lets natskv.Classify recognize an outage or a denial that a command has put in its own words.
+func (e *Error) Class() natskv.Class {
+	switch e.Code {
+	case ExitUnavailable:
+		return natskv.ClassNoReply
+	case ExitAuth:
+		return natskv.ClassDenied
+	}
+	return natskv.ClassOther
+}
+
 // Usagef is an error in how the command was called.
 func Usagef(format string, args ...any) *Error {
 	return &Error{Code: ExitUsage, Err: fmt.Errorf(format, args...)}

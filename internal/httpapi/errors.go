@@ -1,10 +1,12 @@
 package httpapi
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,11 +26,29 @@ func failf(status int, format string, args ...any) error {
 	return failure{status, fmt.Errorf(format, args...)}
 }
 
-// apiStatuses overrides the HTTP status for JetStream API errors whose own status code would mislead an HTTP client.
+// classStatuses has the HTTP status of each class of errors that the client can correct.
+var classStatuses = map[natskv.Class]int{
+	natskv.ClassInvalid:  http.StatusBadRequest,
+	natskv.ClassDenied:   http.StatusForbidden,
+	natskv.ClassNotFound: http.StatusNotFound,
+	natskv.ClassConflict: http.StatusPreconditionFailed,
+}
+
+// errorStatuses has the client's errors for which HTTP has a more precise status than that of their class.
+var errorStatuses = []struct {
+	status int
+	errors []error
+}{
+	{http.StatusUnauthorized, []error{nats.ErrAuthorization, nats.ErrAuthExpired, nats.ErrAuthRevoked, nats.ErrAccountAuthExpired}},
+	{http.StatusNotFound, []error{jetstream.ErrBadBucket}},
+	{http.StatusRequestEntityTooLarge, []error{nats.ErrMaxPayload}},
+	{http.StatusBadRequest, []error{natskv.ErrMirrorOfMirror, natskv.ErrForeignOrigin}},
+}
+
+// apiStatuses is like errorStatuses for replies of the JetStream API.
 var apiStatuses = map[jetstream.ErrorCode]int{
 	10002: http.StatusInsufficientStorage,   // the account's limit
 	10023: http.StatusInsufficientStorage,   // the server's disk or limit
-	10039: http.StatusForbidden,             // the account has no JetStream
 	10054: http.StatusRequestEntityTooLarge, // the bucket's maximum value size
 	10077: http.StatusInsufficientStorage,   // the bucket's maximum size
 	10094: http.StatusGone,                  // a strict resume would skip revisions
@@ -37,30 +57,21 @@ var apiStatuses = map[jetstream.ErrorCode]int{
 // statusOf returns the HTTP status for an error, by default 503. It cannot tell whether a failed write may still have
 // been applied, so in that case the caller must choose the status itself.
 func statusOf(err error) int {
-	var own failure
-	var api *jetstream.APIError
-	switch {
-	case errors.As(err, &own):
+	if own, ok := errors.AsType[failure](err); ok {
 		return own.status
-	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrAuthRevoked),
-		errors.Is(err, nats.ErrAccountAuthExpired):
-		return http.StatusUnauthorized
-	case natskv.Denied(err):
-		return http.StatusForbidden
-	case errors.Is(err, jetstream.ErrBucketNotFound), errors.Is(err, jetstream.ErrBadBucket), errors.Is(err, jetstream.ErrStreamNotFound):
-		return http.StatusNotFound
-	case errors.Is(err, nats.ErrMaxPayload):
-		return http.StatusRequestEntityTooLarge
-	case errors.Is(err, natskv.ErrMirrorOfMirror), errors.Is(err, natskv.ErrForeignOrigin):
-		return http.StatusBadRequest
-	case natskv.Conflict(err):
-		return http.StatusPreconditionFailed
-	case errors.As(err, &api) && apiStatuses[api.ErrorCode] != 0:
-		return apiStatuses[api.ErrorCode]
-	case api != nil && (api.Code == http.StatusBadRequest || api.Code == http.StatusNotFound):
-		return api.Code
 	}
-	return http.StatusServiceUnavailable
+	for _, row := range errorStatuses {
+		if slices.ContainsFunc(row.errors, func(known error) bool { return errors.Is(err, known) }) {
+			return row.status
+		}
+	}
+	status := classStatuses[natskv.Classify(err)]
+	if reply, ok := errors.AsType[*jetstream.APIError](err); ok {
+		if status = cmp.Or(apiStatuses[reply.ErrorCode], status); reply.Code == http.StatusBadRequest || reply.Code == http.StatusNotFound {
+			status = cmp.Or(status, reply.Code)
+		}
+	}
+	return cmp.Or(status, http.StatusServiceUnavailable)
 }
 
 // unlessUnknown returns the error of a write, with status 504 if the write may have been applied.

@@ -1,6 +1,6 @@
 // Package natskv is the client core that the commands, the HTTP API and package cleatkv share. It sends the same
 // requests as the official clients. Unlike their KV API, it exposes headers and delete markers, never retries a write,
-// and reports every gap in a watch. It has one classification of errors (Classify) and one failover policy (retry.go),
+// and reports every gap in a watch. It has one classification of errors (Classify) and one retry policy (retry.go),
 // and knows neither exit codes nor hints.
 //
 // Applications compile this package, so it must import no third-party code but nats.go and its dependencies.

@@ -44,12 +44,13 @@ const SharedInbox = ""
 // violation that another one follows closely, and the wait then times out. An owner avoids this by calling Deny.
 type Conn struct {
 	*nats.Conn
-	Movable bool // Failover may reconnect it
+	Movable bool // a failover may reconnect it; see API.Attempt
 
-	apiPrefix string
-	committed atomic.Pointer[time.Time] // when a leader last confirmed a write or a lease request
-	served    atomic.Bool               // a request has had a result other than an outage; see reroute
-	cutOff    atomic.Bool               // the last API reply came from a server without the majority
+	apiPrefix  string
+	extensions sync.Map                  // from a kind of request to the count of reconnects when it was last answered
+	committed  atomic.Pointer[time.Time] // when a leader last confirmed a write or a lease request
+	served     atomic.Bool               // a request has had a result other than an outage; see reroute
+	cutOff     atomic.Bool               // the last API reply came from a server without the majority
 
 	mu struct {
 		sync.Mutex
@@ -83,8 +84,12 @@ func (c *Conn) RequestMsgWithContext(ctx context.Context, m *nats.Msg) (*nats.Ms
 }
 
 // requestQuick is RequestMsgWithContext for a request that the server answers at once. It fails with
-// nats.ErrDisconnected soon after a reconnect, where nats.go would wait for the timeout.
+// nats.ErrDisconnected soon after a reconnect, where nats.go would wait for the timeout. Under Attempts.Do, it sends the
+// request again instead.
 func (c *Conn) requestQuick(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
+	if attempts, ok := ctx.Value(attemptsKey{}).(*Attempts); ok {
+		return attempts.request(ctx, m)
+	}
 	w := c.await(ctx, SharedInbox, []string{m.Subject})
 	defer w.end()
 	if c.IsConnected() && c.Stats().Reconnects == w.reconnects { // Otherwise it goes to the next server.

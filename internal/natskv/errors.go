@@ -28,6 +28,7 @@ const (
 	ClassDenied                   // authentication failed, or a permission is missing
 	ClassUnsupported              // the server, the cluster's format or the bucket lacks the feature
 	ClassFull                     // the bucket or the server has no room, or lacks another resource
+	ClassInternal                 // the server failed to carry out a valid request
 	ClassBusy                     // the server shed the request
 	ClassUnavailable              // no server or no leader
 	ClassNoResponder              // nothing serves the subject, for now or for good; see Bucket.Resolve
@@ -84,7 +85,16 @@ func Classify(err error) Class {
 	case errors.As(err, new(*net.OpError)), errors.As(err, new(*net.DNSError)):
 		return ClassNoReply
 	}
+	if own, ok := errors.AsType[classified](err); ok {
+		return own.Class()
+	}
 	return ClassOther
+}
+
+// classified is an error of another package that states its class. The class of its cause takes precedence.
+type classified interface {
+	error
+	Class() Class
 }
 
 // sentinels is searched in order, because a denial is also a timeout.
@@ -133,6 +143,8 @@ func classifyReply(e *jetstream.APIError) Class {
 		return ClassUnsupported
 	case 429:
 		return ClassBusy
+	case 500:
+		return ClassInternal
 	case 503:
 		return ClassFull
 	}
@@ -144,6 +156,13 @@ func classifyReply(e *jetstream.APIError) Class {
 func Temporary(err error) bool {
 	class := Classify(err)
 	return class == ClassBusy || class == ClassUnavailable || class == ClassNoReply
+}
+
+// Recoverable is Temporary for a long job, such as a backup or a migration, which also waits for a server to start,
+// to get free space or to get over an internal error.
+func Recoverable(err error) bool {
+	class := Classify(err)
+	return Temporary(err) || class == ClassNoResponder || class == ClassFull || class == ClassInternal
 }
 
 // Rejected reports whether an error proves that the request had no effect, and never will.

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // errIgnored is returned if the server ignores a cleat-specific request but answers other requests, as nats-server
@@ -23,7 +26,7 @@ const probePause = 250 * time.Millisecond
 // nats-server never answers such a request, which looks the same as a slow server. To tell the two apart, Extension sends
 // a probe after a pause: the same request with a required API level that no server has. cleat rejects the probe
 // immediately and without any effect. If the probe gets no reply but a later stream info request does, the server is
-// not cleat, and the error wraps nats.ErrNoResponders.
+// not cleat, and the error wraps nats.ErrNoResponders. A server that has answered a kind of request is not probed again.
 func (a API) Extension(ctx context.Context, subject, stream string, request, reply any) error {
 	return a.call(ctx, subject, request, reply, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
 		m, err := a.requestWithProbes(ctx, subject, stream, body)
@@ -37,55 +40,50 @@ func (a API) Extension(ctx context.Context, subject, stream string, request, rep
 	})
 }
 
-func (a API) requestWithProbes(parent context.Context, subject, stream string, body []byte) (*nats.Msg, error) {
-	nc, prefix := a.conn, a.Prefix()
-	inbox := nc.NewInbox() + "."
-	ctx := nc.await(parent, inbox+"*", []string{subject})
-	defer ctx.end()
-	sub, err := nc.SubscribeSync(inbox + "*")
-	if err != nil {
-		return nil, err
+func (a API) requestWithProbes(ctx context.Context, subject, stream string, body []byte) (*nats.Msg, error) {
+	kind, _, _ := strings.Cut(strings.TrimPrefix(subject, "CLEAT."), ".")
+	reconnects := a.conn.Stats().Reconnects
+	if answered, _ := a.conn.extensions.Load(kind); answered == reconnects {
+		return a.exchange(ctx, subject, body)
 	}
-	defer func() { _ = sub.Unsubscribe() }() // It fails only on a closed connection.
-	if err := nc.PublishRequest(prefix+subject, inbox+"reply", body); err != nil {
-		return nil, err
-	}
-	if err := nc.FlushWithContext(ctx); err != nil {
-		return nil, err
-	}
-	if err := ctx.denied(); err != nil {
-		return nil, err
-	}
-	probe := func(subject, reply string) error {
-		return nc.PublishMsg(&nats.Msg{Subject: prefix + subject, Reply: inbox + reply, Header: nats.Header{api.RequiredLevelHeader: {"1000000"}}})
-	}
-	var known, responsive bool
-	for pauses := 0; ; {
-		short, cancel := context.WithTimeout(ctx, probePause)
-		m, err := sub.NextMsgWithContext(short)
-		cancel()
-		switch {
-		case err == nil && m.Subject == inbox+"reply":
-			return m, nil
-		case err == nil:
-			known, responsive = known || m.Subject == inbox+"probe", true
-			continue
-		case !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil:
-			return nil, err
-		case known:
-			continue
-		case responsive:
-			return nil, errIgnored
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	probing.Go(func() {
+		if a.ignores(ctx, subject, stream) && a.conn.Stats().Reconnects == reconnects { // A reconnect loses probes.
+			cancel(errIgnored)
 		}
-		// Send the probe (see Extension) twice, because the first may be lost in a reconnect. After the second, also
-		// request the stream info, which shows whether the server responds at all.
-		if pauses++; pauses <= 2 {
-			if err = probe(subject, "probe"); err == nil && pauses == 2 {
-				err = probe("STREAM.INFO."+stream, "info")
-			}
-			if err != nil {
-				return nil, err
-			}
-		}
+	})
+	m, err := a.exchange(ctx, subject, body)
+	if err == nil {
+		a.conn.extensions.Store(kind, reconnects)
+	} else if errors.Is(context.Cause(ctx), errIgnored) {
+		err = errIgnored
 	}
+	return m, err
+}
+
+// ignores reports whether the server leaves two probes unanswered, but answers a request that follows them.
+func (a API) ignores(ctx context.Context, subject, stream string) bool {
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answers := func(subject string) bool {
+		probe := &nats.Msg{Subject: a.Prefix() + subject, Header: nats.Header{api.RequiredLevelHeader: {"1000000"}}}
+		_, err := a.conn.RequestMsgWithContext(ctx, probe)
+		return err == nil
+	}
+	for range 2 {
+		if !loop.Sleep(ctx, probePause) {
+			return false
+		}
+		probes.Go(func() {
+			if answers(subject) {
+				cancel()
+			}
+		})
+	}
+	return answers("STREAM.INFO."+stream) && loop.Sleep(ctx, probePause)
 }

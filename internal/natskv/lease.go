@@ -61,7 +61,7 @@ func (a API) KeepLease(ctx context.Context, bucket string, lease api.LeaseInfo, 
 		case ctx.Err() != nil:
 			return nil
 		case err == nil:
-			pause = interval
+			pause = interval - time.Since(sent)
 		case a.conn.IsClosed(), !Temporary(err) && !Unanswered(err): // A server that is starting has no responder yet.
 			return err
 		default:

@@ -15,14 +15,8 @@ import (
 // ErrCutOff is the kind of error from a server that reaches no majority of its cluster. The request had no effect.
 var ErrCutOff = &Kind{ClassUnavailable, "the server is cut off from the majority"}
 
-const (
-	// reroutesMax bounds the reconnects for one request. It exceeds the size of a cluster, because a load balancer may
-	// pick the same server several times.
-	reroutesMax = 10
-
-	// revisitFor is how long a request continues although it meets servers that have already refused it.
-	revisitFor = 3 * time.Second
-)
+// revisitFor is how long a request continues although it meets servers that have already refused it.
+const revisitFor = 3 * time.Second
 
 // effect says when a failed request may be sent to another server.
 type effect uint8
@@ -67,7 +61,7 @@ func reroute[T any](ctx context.Context, a API, e effect, request func() (T, err
 		}
 		again := tries == 0 && (e == writesKey || !c.served.Load())
 		if refused && c.cutOff.Load() {
-			again = tries < reroutesMax && (!slices.Contains(refusing, server) || time.Since(began) < revisitFor)
+			again = !slices.Contains(refusing, server) || time.Since(began) < revisitFor
 			refusing = append(refusing, server)
 			err = ErrCutOff.Errorf("server %s is cut off from the majority of its cluster: %w", server, err)
 		}
@@ -83,7 +77,11 @@ func reroute[T any](ctx context.Context, a API, e effect, request func() (T, err
 func (a API) awaitReconnect(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*a.Timeout()) // The first server that is tried may hang.
 	defer cancel()
-	for a.conn.IsReconnecting() && loop.Sleep(ctx, 5*time.Millisecond) {
+	return a.conn.awaitReconnect(ctx)
+}
+
+func (c *Conn) awaitReconnect(ctx context.Context) bool {
+	for c.IsReconnecting() && loop.Sleep(ctx, 5*time.Millisecond) {
 	}
-	return a.conn.IsConnected()
+	return c.IsConnected()
 }

@@ -6,21 +6,19 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
-	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
 	// concurrency is the number of streams that are processed at a time.
 	concurrency = 4
 	// attemptsMax bounds the attempts of one step. An attempt may itself wait a minute or more for a server.
-	attemptsMax = 15
+	attemptsMax = 18
 )
 
 // Each runs step for several streams at a time, and retries it while a server is unavailable.
@@ -61,27 +59,30 @@ func collect[T any](ctx context.Context, m *Migration, moves []*Move, step func(
 
 // retry repeats step while a server is unavailable. Every step of a migration is idempotent.
 func (m *Migration) retry(ctx context.Context, step func(context.Context) error) error {
-	for attempt := 1; ; attempt++ {
+	final := false // the error has a cause that only the operator can remove
+	return natskv.Retry{
+		Attempts: attemptsMax,
+		While:    func(err error) bool { return !final && recoverable(err) },
+		Retrying: func(err error) { m.Log("%v; retrying", err) },
+	}.Do(ctx, func() error {
 		err := m.whileConnected(ctx, step)
-		if known := m.Explain(err); known != err {
+		known := m.Explain(err)
+		if known == err && hasCode(err, codeNoCluster) {
+			known = &cli.Error{Code: cli.ExitConflict, Err: err, Hints: []string{"a standalone server keeps one replica of each stream: --replicas 1"}}
+		}
+		if final = known != err; final {
 			return known
 		}
-		if hasCode(err, codeNoCluster) {
-			return &cli.Error{Code: cli.ExitConflict, Err: err, Hints: []string{"a standalone server keeps one replica of each stream: --replicas 1"}}
-		}
-		err = m.newSession.Explain(err)
-		again := cli.ExitCode(err) == cli.ExitUnavailable
-		if reply, ok := errors.AsType[*apiError](err); ok { // An idempotent step is also repeated after an internal error.
-			again = again || reply.Code >= 500 || natskv.Temporary((*jetstream.APIError)(reply))
-		}
-		if !again || ctx.Err() != nil || attempt == attemptsMax {
-			return err
-		}
-		m.Log("%v; retrying", err)
-		if !loop.Sleep(ctx, time.Second) {
-			return ctx.Err()
-		}
+		return m.newSession.Explain(err)
+	})
+}
+
+// recoverable is natskv.Recoverable for errors that terse may have converted.
+func recoverable(err error) bool {
+	if reply, ok := errors.AsType[*apiError](err); ok && natskv.Recoverable((*jetstream.APIError)(reply)) {
+		return true
 	}
+	return natskv.Recoverable(err)
 }
 
 // whileConnected runs step and cancels it if either connection is lost, because replies in flight will never arrive.

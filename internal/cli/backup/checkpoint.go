@@ -10,9 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
-	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // outcome is the result of a checkpoint for one stream.
@@ -204,15 +202,18 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	}
 }
 
-func (w *writer) copyWithRetries(ctx context.Context, name string, p *positions) (*track, error) {
-	for attempt := 1; ; attempt++ {
-		t, err := w.copyStream(ctx, name, p)
-		if err == nil || w.head.Follow || attempt == copyAttempts || natskv.Refused(err) || cli.ExitCode(err) == cli.ExitAuth ||
-			errors.As(err, new(targetError)) || errors.As(err, new(*fs.PathError)) || !loop.Sleep(ctx, retryPause) {
-			return t, err
-		}
-		w.notify(fmt.Sprintf("%s: the copy failed, will retry: %v", name, err))
-	}
+func (w *writer) copyWithRetries(ctx context.Context, name string, p *positions) (t *track, err error) {
+	err = natskv.Retry{
+		Attempts: copyAttempts,
+		While: func(err error) bool { // A continuous backup retries at its next checkpoint.
+			return !w.head.Follow && !natskv.Refused(err) && !errors.As(err, new(targetError)) && !errors.As(err, new(*fs.PathError))
+		},
+		Retrying: func(err error) { w.notify(fmt.Sprintf("%s: the copy failed, will retry: %v", name, err)) },
+	}.Do(ctx, func() error {
+		t, err = w.copyStream(ctx, name, p)
+		return err
+	})
+	return t, err
 }
 
 // describe returns the manifest for the outcomes, and updates the head and the tracks to match.

@@ -36,7 +36,8 @@ type election struct {
 // contend acquires the lock whenever it can, and holds it until ctx is done.
 func (f *Follower) contend(ctx context.Context) {
 	e := &f.election
-	for wait := retryPause; ; wait = min(2*wait, restartPauseMax) {
+	backoff := natskv.Backoff{Max: restartPauseMax}
+	for {
 		l, err := f.acquire(ctx)
 		if err == nil {
 			e.held.Store(true)
@@ -48,12 +49,12 @@ func (f *Follower) contend(ctx context.Context) {
 			}
 			e.held.Store(false)
 			_ = l.Release() // If the release fails, the lock expires.
-			wait = retryPause
+			backoff.Reset()
 		} else if ctx.Err() == nil && !e.failing.Swap(true) {
 			f.Notify(fmt.Sprintf("cannot use the lock, so the backup runs without it: %v", f.Session.Explain(err)))
 			loop.Wake(e.changed)
 		}
-		if !loop.Sleep(ctx, wait) {
+		if !backoff.Sleep(ctx) {
 			return
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -59,29 +60,30 @@ func (f *Follower) Run(ctx context.Context) error {
 			err = nil
 		}
 	}
-	if err != nil && cli.ExitCode(err) != cli.ExitUnavailable {
+	if err != nil && !natskv.Recoverable(err) {
 		return err
 	}
 	// The lock outlives ctx, so that a standby waits for the final checkpoint.
 	defer background(context.WithoutCancel(ctx), f.contend)()
 	f.standBy(ctx, false)
-	started := false
-	for wait := retryPause; ctx.Err() == nil; wait = min(2*wait, restartPauseMax) {
+	started, backoff := false, natskv.Backoff{Max: restartPauseMax}
+	for ctx.Err() == nil {
 		before := f.complete.Load()
 		err := f.lead(ctx)
 		if f.complete.Load() != before {
-			started, wait = true, retryPause
+			started = true
+			backoff.Reset()
 		}
 		switch {
 		case ctx.Err() != nil:
-		case f.Session.Conn.IsClosed(), !started && (cli.ExitCode(err) == cli.ExitAuth || errors.Is(err, os.ErrPermission)):
+		case f.Session.Conn.IsClosed(), !started && (natskv.Denied(err) || errors.Is(err, os.ErrPermission)):
 			return err
 		case errors.Is(err, errYield):
 			f.Notify("standing by, because " + err.Error())
 			f.standBy(ctx, true)
 		default:
 			f.Notify(fmt.Sprintf("the backup was interrupted, will retry: %v", err))
-			loop.Sleep(ctx, wait)
+			backoff.Sleep(ctx)
 		}
 	}
 	return nil
@@ -223,10 +225,11 @@ func (f *Follower) newWriter() *writer {
 // try again with the same writer. After a non-nil err, the writer must not be used again.
 func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	began := time.Now() // Log time may be ahead of this clock, which would hide the backup's age.
+	failover := f.Session.API().Attempt()
 	v, err := w.source.survey(ctx, f.Selection)
 	switch {
 	case err != nil:
-		f.Session.Conn.Failover(err, true)
+		failover(err, true)
 		return err, ctx.Err()
 	case !w.owns(v) && w.head.Owner == Owner{} && v.owner != Owner{}:
 		return nil, errors.New("the server has been upgraded, and now reports its cluster's identity")
@@ -280,7 +283,7 @@ func (f *Follower) takeOver(ctx context.Context) (*writer, error) {
 				f.Notify(fmt.Sprintf("following in backup %s, which continues %s", w.head.ID, h.ID))
 				return w, nil
 			}
-			if cli.ExitCode(err) == cli.ExitUnavailable || ctx.Err() != nil {
+			if natskv.Recoverable(err) || ctx.Err() != nil {
 				return nil, err
 			}
 			w.previous, w.reason = h.To, "cannot continue the previous backup: "+err.Error()

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/sys/loop"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Owner is the cluster and account that a backup was taken from. Chains, restores and prunes never cross owners. The
@@ -111,14 +111,13 @@ func (w *writer) owns(v *survey) bool {
 
 // confirmOwner checks that the cluster was not replaced while streams were being copied.
 func (w *writer) confirmOwner(ctx context.Context) error {
-	for attempt := 1; ; attempt++ {
-		switch p, err := w.source.origin(ctx); {
-		case err == nil && p.owner() != Owner{} && w.head.Owner != Owner{} && p.owner() != w.head.Owner:
+	return natskv.Retry{Attempts: copyAttempts, While: natskv.Recoverable}.Do(ctx, func() error {
+		p, err := w.source.origin(ctx)
+		if err == nil && p.owner() != (Owner{}) && w.head.Owner != (Owner{}) && p.owner() != w.head.Owner {
 			return errOwnerChanged
-		case err == nil || attempt == copyAttempts || !loop.Sleep(ctx, retryPause):
-			return err
 		}
-	}
+		return err
+	})
 }
 
 // chooseOwner returns the catalog of the owner to restore from. If several accounts of one cluster qualify, it chooses

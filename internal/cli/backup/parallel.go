@@ -6,16 +6,14 @@ import (
 	"io/fs"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/sys/loop"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 const (
 	requestsMax  = 32 // concurrent requests to a target
-	readAttempts = 4
-	retryPause   = 500 * time.Millisecond
+	readAttempts = 5
 )
 
 // forEach calls fn for 0 to n-1 on a bounded number of goroutines and waits for them.
@@ -50,12 +48,10 @@ func forEachUntil(ctx context.Context, n, workers int, fn func(ctx context.Conte
 // retryRead repeats a download that failed because of the network or the S3 server. The S3 client's own retries end
 // once the response has begun.
 func retryRead(ctx context.Context, read func() error) error {
-	for attempt := 1; ; attempt++ {
-		err := read()
-		own, classified := errors.AsType[*cli.Error](err)
-		permanent := asDamage(err) != nil || errors.As(err, new(*fs.PathError)) || classified && own.Code != cli.ExitUnavailable
-		if err == nil || permanent || attempt == readAttempts || !loop.Sleep(ctx, time.Duration(attempt-1)*retryPause) {
-			return err
+	return natskv.Retry{Attempts: readAttempts, While: func(err error) bool {
+		if errors.As(err, new(*cli.Error)) {
+			return natskv.Recoverable(err)
 		}
-	}
+		return asDamage(err) == nil && !errors.As(err, new(*fs.PathError))
+	}}.Do(ctx, read)
 }

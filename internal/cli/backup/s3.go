@@ -18,7 +18,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/encrypt"
 
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/sys/loop"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 const (
@@ -165,18 +165,13 @@ func (u *s3Upload) commit(ctx context.Context) error {
 		return err
 	}
 	t := u.target
-	for end := time.Now().Add(t.patience); ; {
+	return natskv.Retry{Until: time.Now().Add(t.patience), While: natskv.Recoverable}.Do(ctx, func() error {
 		err := t.do(func(c *minio.Client) error {
 			// A bucket with Object Lock refuses uploads without a checksum. Every S3 implementation accepts Content-MD5.
 			options := minio.PutObjectOptions{SendContentMd5: true, ServerSideEncryption: t.encryption}
 			_, err := c.PutObject(ctx, t.bucket, t.key(u.name), io.NewSectionReader(u.File, 0, size), size, options)
 			return err
 		})
-		if err = t.explain("write", u.name, err); cli.ExitCode(err) != cli.ExitUnavailable || time.Now().After(end) {
-			return err
-		}
-		if !loop.Sleep(ctx, retryPause) {
-			return errors.Join(err, ctx.Err())
-		}
-	}
+		return t.explain("write", u.name, err)
+	})
 }

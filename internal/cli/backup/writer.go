@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 const (
@@ -107,7 +108,7 @@ func (s *Store) Create(ctx context.Context, session *cli.Session, o Options) (*S
 			Hints: []string{"check the server and the user"}})
 	}
 	switch c, err := s.catalog(ctx); {
-	case cli.ExitCode(err) == cli.ExitAuth: // A one-time backup needs only the permission to write.
+	case natskv.Denied(err): // A one-time backup needs only the permission to write.
 		w.head.Owner = v.owner
 	case err != nil:
 		return nil, err

@@ -112,7 +112,7 @@ func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time
 				return d, err
 			}
 			if c.Conn.ConnectedServerName() == name && len(c.Conn.Servers()) > 1 {
-				_ = c.Conn.ForceReconnect() // If it fails, so does the next request.
+				c.Conn.Reconnect() // If it fails, so does the next request.
 			}
 		case d.Rebuilding == 0 || time.Now().After(end):
 			return d, nil
