@@ -76,6 +76,8 @@ const (
 	FormatOrigins = 12 // the scope of a lease command can deny keys without regard to case
 
 	FormatConditions = 12 // buckets accept atomic batches, which can check keys without writing them
+
+	FormatLocks = 13 // the state machine keeps locks and their queues
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
