@@ -64,7 +64,8 @@ func (k *adoptCommand) checkCommand() *cobra.Command {
 		Long: `Lists the streams of the old server with their migration phase and anything that prevents their migration. It changes
 nothing, and fails if no stream can be migrated. To list unsupported settings in the old server's configuration, run
 "cleat server -t -c nats.conf".`,
-		RunE: k.migrate((*adoptRun).check),
+		Example: `  cleat adopt check KV_CONFIG --from nats://old:4222 --server nats://new:4222`,
+		RunE:    k.migrate((*adoptRun).check),
 	}
 }
 
@@ -75,7 +76,8 @@ func (k *adoptCommand) followCommand() *cobra.Command {
 		Short: "Copy streams and keep the copies up to date",
 		Long: `Copies streams to cleat and keeps the copies up to date until it is interrupted. It resumes from the data that cleat
 has, even on another host. The copies are read-only.`,
-		RunE: k.migrate(func(a *adoptRun, ctx context.Context) error { return a.follow(ctx, once) }),
+		Example: `  cleat adopt follow KV_CONFIG --from nats://old:4222 --server nats://new:4222`,
+		RunE:    k.migrate(func(a *adoptRun, ctx context.Context) error { return a.follow(ctx, once) }),
 	}
 	cmd.Flags().BoolVar(&once, "once", false, "exit when the copies are up to date")
 	k.addReplicas(cmd)
@@ -92,7 +94,8 @@ or roll back with "cleat adopt back".
 
 Readers and watchers that stay on the old server get no error, but their data is stale from then on. The command lists
 the clients that are still connected there.`,
-		RunE: k.migrate((*adoptRun).switchOver),
+		Example: `  cleat adopt switch KV_CONFIG --from nats://old:4222 --server nats://new:4222`,
+		RunE:    k.migrate((*adoptRun).switchOver),
 	}
 	k.addReplicas(cmd)
 	k.addForce(cmd)
@@ -107,6 +110,7 @@ func (k *adoptCommand) backCommand() *cobra.Command {
 sequences, but with the time of the rollback as their timestamp. In streams with limits retention, durable consumers
 receive again the messages that they acknowledged since the switch.`,
 		PreRunE: k.needsServer,
+		Example: `  cleat adopt back KV_CONFIG --from nats://old:4222 --server nats://new:4222`,
 		RunE:    k.migrate((*adoptRun).back),
 	}
 	k.addForce(cmd)
@@ -115,10 +119,11 @@ receive again the messages that they acknowledged since the switch.`,
 
 func (k *adoptCommand) finishCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "finish [stream]...",
-		Short: "Finish the migration; rollback is no longer possible",
-		Long:  `Removes the migration metadata from the streams in cleat. The old server keeps its data and still rejects writes to it.`,
-		RunE:  k.migrate((*adoptRun).finish),
+		Use:     "finish [stream]...",
+		Short:   "Finish the migration; rollback is no longer possible",
+		Long:    `Removes the migration metadata from the streams in cleat. The old server keeps its data and still rejects writes to it.`,
+		Example: `  cleat adopt finish KV_CONFIG --from nats://old:4222 --server nats://new:4222`,
+		RunE:    k.migrate((*adoptRun).finish),
 	}
 	k.addForce(cmd)
 	return cmd

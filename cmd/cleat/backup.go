@@ -139,6 +139,8 @@ func (b *backupCommand) createCommand() *cobra.Command {
 
 With --follow it keeps running and writes increments, so that restore --to-time can return to any moment. Several
 followers may run with the same target; one works and the others stand by.`,
+		Example: `  cleat backup create ./backups
+  cleat backup create s3://backups/prod --follow --keep 30d`,
 		Args: cli.Args("<target> [name...]"),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -205,7 +207,7 @@ followers may run with the same target; one works and the others stand by.`,
 	f.BoolVar(&follow, "follow", false, "keep running and write increments")
 	f.Var(cli.NewDuration(&follower.Interval, 10*time.Second), "interval", "the most that the backup may lag behind")
 	f.Var(cli.NewDuration(&follower.FullInterval, 6*time.Hour), "full-interval", "how often a follower takes a new full copy")
-	f.Var(cli.NewDuration(&keep, 0), "keep", "let a follower delete the backups that this period does not need, as prune does")
+	f.Var(cli.NewDuration(&keep, 0), "keep", "delete the continuous backups of the same account and streams that this period does not need")
 	f.StringVar(&metrics, "metrics", "", "serve a follower's Prometheus metrics at http://`HOST:PORT`/metrics")
 	f.StringVar(&metricsFile, "metrics-file", "", "write the time of the last complete backup to this `FILE`, for node_exporter's textfile collector")
 	f.StringArrayVar(&recipients, "recipient", nil, "encrypt to this age public `KEY`; may be repeated")
@@ -242,6 +244,7 @@ func (b *backupCommand) listCommand() *cobra.Command {
 		Use:         "list <target>",
 		Aliases:     []string{"ls"},
 		Short:       "List the backups in a target, with their time ranges, gaps and earlier histories",
+		Example:     `  cleat backup list s3://backups/prod`,
 		Annotations: offline,
 		Args:        cli.Args("<target>"),
 		RunE: b.offline(func(ctx context.Context, store *backup.Store, out *cli.Printer) error {
@@ -302,6 +305,7 @@ func (b *backupCommand) verifyCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:         "verify <target>",
 		Short:       "Check every backup for missing, truncated or altered files",
+		Example:     `  cleat backup verify ./backups`,
 		Annotations: offline,
 		Args:        cli.Args("<target>"),
 		RunE: b.offline(func(ctx context.Context, store *backup.Store, out *cli.Printer) error {
@@ -348,6 +352,7 @@ func (b *backupCommand) pruneCommand() *cobra.Command {
 		Short: "Delete old backups",
 		Long: `Deletes the backups that ended longer ago than --keep. It keeps the newest complete backup of each cluster and
 account, however old, and every backup that a remaining one continues.`,
+		Example:     `  cleat backup prune ./backups --keep 30d --dry-run`,
 		Annotations: offline,
 		Args:        cli.Args("<target>"),
 	}
@@ -396,6 +401,8 @@ func (b *backupCommand) restoreCommand() *cobra.Command {
 their revisions. The next revision is advanced by --bump-revision, so that fencing tokens are not issued twice.
 
 The target may also be a directory that cleat kv backup, nats stream backup or nats account backup wrote.`,
+		Example: `  cleat backup restore ./backups --bucket CONFIG
+  cleat backup restore ./backups --bucket CONFIG --as CONFIG-before --to-time '10m ago'`,
 		Args: cli.Args("<target>"),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

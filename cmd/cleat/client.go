@@ -85,7 +85,7 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 		if flushErr := r.out.Flush(); err == nil {
 			err = flushErr
 		}
-		return interrupted(ctx, session.Explain(err))
+		return interrupted(ctx, r.SuggestBucket(ctx, session.Explain(err)))
 	}
 }
 

@@ -20,6 +20,7 @@ func (k *clusterCommand) stepDownCommand() *cobra.Command {
 		Long: `Transfers the leadership of a bucket or stream to another server. The name "meta" selects the meta group, which
 records the streams and their placement, and requires a user of the system account. No data is lost: writes in
 flight are either acknowledged or retried by their clients.`,
+		Example:           `  cleat cluster step-down CONFIG --to n2`,
 		Args:              cli.Args("<bucket>"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clusterRun, args []string) error {

@@ -29,6 +29,7 @@ cannot rejoin with its data; with an empty data directory it joins as a new serv
 The cluster refuses the removal if the server holds the only copy of some data, or if a bucket would lose its quorum,
 unless you pass --accept-data-loss. Such buckets recover if the removed server is started again on its data directory.
 Replacing a server needs no command: start one with the same name and an empty data directory.`,
+		Example:           `  cleat cluster remove n3`,
 		Args:              cli.Args("<server>"),
 		ValidArgsFunction: k.completeServer,
 		RunE: k.run(func(ctx context.Context, r *clusterRun, args []string) error {

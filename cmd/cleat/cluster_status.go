@@ -82,6 +82,7 @@ func (k *clusterCommand) peersCommand() *cobra.Command {
 		Short: "Show the replicas of buckets and streams",
 		Long: `Shows the server, role and lag of each replica of a bucket or stream, or of all of them. The name "meta" selects the
 meta group, which records the streams and their placement.`,
+		Example:           `  cleat cluster peers CONFIG`,
 		Args:              cli.Args("[bucket]"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clusterRun, args []string) error {

@@ -77,10 +77,11 @@ func (k *offlineClient) inspectWAL() *cobra.Command {
 	var dump bool
 	var groups []uint
 	cmd := &cobra.Command{
-		Use:   "wal DIRECTORY",
-		Short: "Check the Raft log",
-		Long:  "Checks the Raft log. DIRECTORY is a server's data directory or its log directory.",
-		Args:  cli.Args("DIRECTORY"),
+		Use:     "wal DIRECTORY",
+		Short:   "Check the Raft log",
+		Long:    "Checks the Raft log. DIRECTORY is a server's data directory or its log directory.",
+		Example: `  cleat inspect wal /var/lib/cleat`,
+		Args:    cli.Args("DIRECTORY"),
 	}
 	cmd.RunE = k.offline(func(out *cli.Printer, at place) error {
 		dir := inspect.WALDir(at.fs, at.path)
@@ -123,7 +124,8 @@ func (k *offlineClient) inspectEngine() *cobra.Command {
 		Short: "Check the storage of buckets and streams",
 		Long: `Checks the storage of all streams in a server's data directory. To check less, name a subdirectory: streams/NAME
 for one stream with file storage, or rocksdb for all streams with rocksdb storage.`,
-		Args: cli.Args("DIRECTORY"),
+		Example: `  cleat inspect engine /var/lib/cleat`,
+		Args:    cli.Args("DIRECTORY"),
 	}
 	cmd.RunE = k.offline(func(out *cli.Printer, at place) error {
 		engines, err := inspect.Engines(at.fs, at.path)
@@ -147,9 +149,10 @@ for one stream with file storage, or rocksdb for all streams with rocksdb storag
 
 func (k *offlineClient) inspectSnapshot() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "snapshot FILE",
-		Short: "Check a snapshot that one server sent to another",
-		Args:  cli.Args("FILE"),
+		Use:     "snapshot FILE",
+		Short:   "Check a snapshot that one server sent to another",
+		Example: `  cleat inspect snapshot ./copy.snap`,
+		Args:    cli.Args("FILE"),
 	}
 	cmd.RunE = k.offline(func(out *cli.Printer, at place) error {
 		s, err := inspect.CheckSnapshot(at.fs, at.path)

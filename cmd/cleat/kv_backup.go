@@ -14,12 +14,13 @@ import (
 func (k *kvCommand) backupCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "backup <bucket> <directory>",
-		Short: "Back up a bucket to a directory",
+		Short: "Back up one bucket to a directory, in the nats tool's format",
 		Long: `Writes a consistent backup of a bucket to a new directory, including its history and timestamps. The format is that
 of "nats stream backup", so the nats tool can restore it too.
 
 Prefer "cleat backup create", which backs up a whole account, continuously if you wish.`,
-		Args: cli.Args("<bucket> <directory>"),
+		Example: `  cleat kv backup CONFIG ./config-backup`,
+		Args:    cli.Args("<bucket> <directory>"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
 				return nil, cobra.ShellCompDirectiveFilterDirs
@@ -53,7 +54,8 @@ The bucket must not exist. To restore a replicated bucket on a standalone server
 
 New writes reuse the revisions that were issued after the backup, and so their fencing tokens. Prefer
 "cleat backup restore", which reads the same directory and skips those revisions.`,
-		Args: cli.Args("<directory>"),
+		Example: `  cleat kv restore ./config-backup`,
+		Args:    cli.Args("<directory>"),
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveFilterDirs
 		},

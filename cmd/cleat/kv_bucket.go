@@ -152,9 +152,11 @@ func (b *bucketFlags) config(bucket string) jetstream.KeyValueConfig {
 func (k *kvCommand) addCommand() *cobra.Command {
 	b := new(bucketFlags)
 	cmd := &cobra.Command{
-		Use:               "add <bucket>",
-		Aliases:           []string{"new"},
-		Short:             "Create a bucket",
+		Use:     "add <bucket>",
+		Aliases: []string{"new"},
+		Short:   "Create a bucket",
+		Example: `  cleat kv add CONFIG --replicas 3 --retain 24h --audit
+  cleat kv add CACHE --storage memory --ttl 5m`,
 		Args:              bucketArgs(b),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -273,9 +275,11 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 func (k *kvCommand) editCommand() *cobra.Command {
 	b := new(bucketFlags)
 	cmd := &cobra.Command{
-		Use:               "edit <bucket>",
-		Short:             "Change a bucket's configuration",
-		Long:              "Changes the settings of a bucket that the flags name. All other settings stay as they are.",
+		Use:   "edit <bucket>",
+		Short: "Change a bucket's configuration",
+		Long:  "Changes the settings of a bucket that the flags name. All other settings stay as they are.",
+		Example: `  cleat kv edit CONFIG --history 10
+  cleat kv edit CACHE --ttl 1h --dry-run`,
 		Args:              bucketArgs(b),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

@@ -41,6 +41,7 @@ func (k *kvCommand) compactCommand() *cobra.Command {
 		Short: "Reclaim space used by deleted keys",
 		Long: `Reclaims the space of deleted keys. Delete markers younger than 30 minutes are kept, so that disconnected watchers still see them.
 It is safe while clients write. To have the server do it continuously, use kv edit --compact-after.`,
+		Example:           `  cleat kv compact CONFIG`,
 		Args:              cli.Args("<bucket>"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

@@ -24,6 +24,7 @@ func (k *kvCommand) historyCommand() *cobra.Command {
 		Long: `Shows the revisions of a key, oldest first.
 
 The table includes the revisions in the bucket's retention window. The formats of -o include them only with --retained.`,
+		Example:           `  cleat kv history CONFIG db.host`,
 		Args:              cli.Args("<bucket> <key>"),
 		ValidArgsFunction: k.completeKey,
 	}
@@ -105,6 +106,7 @@ func (k *kvCommand) revertCommand() *cobra.Command {
 		Use:               "revert <bucket> <key> <revision>",
 		Short:             "Restore the value that a key had at an earlier revision",
 		Long:              "Restores the value that a revision wrote. The revision must be in the key's history or in the retention window.",
+		Example:           `  cleat kv revert CONFIG db.host 41`,
 		Args:              endingInRevision("<bucket> <key> <revision>"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

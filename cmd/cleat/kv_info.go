@@ -25,13 +25,14 @@ func (k *kvCommand) infoCommand() *cobra.Command {
 		Aliases:           []string{"view", "status"},
 		Short:             "Show a bucket's configuration and state",
 		Long:              "Shows a bucket's configuration and state. Without a name, it prompts for a bucket.",
+		Example:           `  cleat kv info CONFIG`,
 		Args:              cli.Args("[bucket]"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			if len(args) == 0 || args[0] == "" {
 				bucket, err := r.selectBucket(ctx)
 				if err != nil {
-					return err
+					return cli.WithHints(err, "show a bucket: cleat kv info BUCKET", "show the servers: cleat cluster status")
 				}
 				args = []string{bucket}
 			}

@@ -85,8 +85,9 @@ func leaseArgs(cmd *cobra.Command, args []string) error {
 func leaseGrantCommand(k *kvCommand) *cobra.Command {
 	var ttl time.Duration
 	cmd := &cobra.Command{
-		Use:   "grant <bucket>",
-		Short: "Create a lease and print its id",
+		Use:     "grant <bucket>",
+		Short:   "Create a lease and print its id",
+		Example: `  cleat kv lease grant SERVICES --ttl 10s`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if !api.ValidLeaseTTL(ttl) {
 				return cli.Usagef("invalid --ttl %v: use whole seconds, from one second to one year", ttl)
@@ -115,6 +116,7 @@ func leaseRenewCommand(k *kvCommand) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "renew <bucket> <lease>",
 		Short:             "Restart the TTL of a lease",
+		Example:           `  cleat kv lease renew SERVICES "$LEASE"`,
 		Args:              leaseArgs,
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -149,6 +151,7 @@ func leaseRevokeCommand(k *kvCommand) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "revoke <bucket> <lease>",
 		Short:             "End a lease or a session, and delete its keys",
+		Example:           `  cleat kv lease revoke SERVICES "$LEASE"`,
 		Args:              leaseArgs,
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -172,6 +175,7 @@ func leaseListCommand(k *kvCommand) *cobra.Command {
 		Use:               "ls <bucket>",
 		Aliases:           []string{"list"},
 		Short:             "List the leases and sessions of a bucket",
+		Example:           `  cleat kv lease ls SERVICES`,
 		Args:              cli.Args("<bucket>"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

@@ -93,6 +93,7 @@ func (k *kvCommand) touchCommand() *cobra.Command {
 		Long: `Restarts the TTL of a key by writing its value again with the same TTL. This creates a revision.
 
 A key that has expired or was deleted is not brought back, and a concurrent write is never overwritten.`,
+		Example:           `  cleat kv touch WORKERS w1`,
 		Args:              cli.Args("<bucket> <key>"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

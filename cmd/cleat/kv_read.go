@@ -30,10 +30,18 @@ func (k *kvCommand) getCommand() *cobra.Command {
 
 With --revision and one key, it shows the value that this revision wrote. With several keys, it shows their values
 when the bucket was at this revision. The revision must be in the history or in the retention window.`,
+		Example: `  cleat kv get CONFIG db.host --raw
+  cleat kv get CONFIG db.host db.port --at '10m ago'`,
 		Args:              cli.Args("<bucket> <key> [key...]"),
 		ValidArgsFunction: k.completeKeys,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			switch {
+			switch filter := slices.IndexFunc(args, func(key string) bool { return kv.ValidPattern(key) && !kv.ValidKey(key) }); {
+			case filter > 0:
+				export := []string{"cleat", "kv", "export", args[0], args[filter]}
+				if at.Given() {
+					export = append(export, "--at", at.String())
+				}
+				return cli.WithHints(cli.Usagef("invalid key: %q", args[filter]), "show the values that match a filter: "+cli.Words(export...))
 			case len(args) > 2 && k.raw && !r.out.Structured():
 				return cli.Usagef("--raw prints one value without a separator: for several keys, use -o json or -o csv")
 			case at.Given():
@@ -197,10 +205,13 @@ type lsFlags struct {
 func (k *kvCommand) lsCommand() *cobra.Command {
 	var f lsFlags
 	cmd := &cobra.Command{
-		Use:               "ls [bucket] [key]",
-		Aliases:           []string{"list"},
-		Short:             "List available buckets or the keys in a bucket",
-		Long:              "Lists available buckets, or the keys in a bucket. The key may contain wildcards: 'users.*', 'users.>'.",
+		Use:        "ls [bucket] [key]",
+		Aliases:    []string{"list"},
+		SuggestFor: []string{"keys"},
+		Short:      "List available buckets or the keys in a bucket",
+		Long:       "Lists available buckets, or the keys in a bucket. The key may contain wildcards: 'users.*', 'users.>'.",
+		Example: `  cleat kv ls
+  cleat kv ls CONFIG 'db.>'`,
 		Args:              cli.Args("[bucket] [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -273,13 +284,14 @@ func (r *clientRun) showList(bucket string, found []keyRecord, f lsFlags) error 
 	switch {
 	case r.out.Structured():
 		return r.keyRecords(found, f)
-	case len(found) == 0 && !f.names && f.key != "":
-		r.out.Printf("No keys found with the name %s. To list the keys below it: %s\n", f.key, r.Target.Command("cleat", "kv", "ls", bucket, f.key+".>"))
 	case len(found) == 0 && !f.names:
 		if f.verbose {
 			r.showKeys(bucket, found, f)
 		}
 		r.out.Printf("No keys found in bucket\n")
+		if f.key != "" {
+			note(fmt.Sprintf("no key is named %s; to list the keys below it: %s", f.key, r.Target.Command("cleat", "kv", "ls", bucket, f.key+".>")))
+		}
 	case f.verbose:
 		r.showKeys(bucket, found, f)
 	default:

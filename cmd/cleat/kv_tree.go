@@ -47,6 +47,7 @@ func newTreeCommand(k *kvCommand) *cobra.Command {
 		Use:               "tree <bucket> [key]",
 		Short:             "Show the keys of a bucket as a tree",
 		Long:              "Shows the keys of a bucket as a tree, split at the dots. The key may contain wildcards: 'users.>'.",
+		Example:           `  cleat kv tree CONFIG 'app.>'`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

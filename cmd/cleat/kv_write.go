@@ -65,6 +65,9 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 	if err != nil {
 		return r.ExplainWrite(ctx, err, bucket, key)
 	}
+	if len(value) == 0 && (arg == nil || *arg == "-") {
+		note("warning: the input was empty, so key " + key + " now has an empty value")
+	}
 	r.warnOfExtendedTTL(ctx, bucket)
 	if r.out.Structured() {
 		return r.out.Object(writeRecord{bucket, key, &revision, "PUT"})
@@ -76,11 +79,14 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 func (k *kvCommand) putCommand() *cobra.Command {
 	var v valueSource
 	cmd := &cobra.Command{
-		Use:   "put <bucket> <key> [value]",
-		Short: "Set the value of a key",
+		Use:        "put <bucket> <key> [value]",
+		Short:      "Set the value of a key",
+		SuggestFor: []string{"set"},
 		Long: `Sets the value of a key.
 
 Without a value, or with "-", the value is read from standard input.`,
+		Example: `  cleat kv put CONFIG db.host db1
+  cleat kv put CONFIG tls.ca --file ca.pem`,
 		Args:              cli.Args("<bucket> <key> [value]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -98,9 +104,16 @@ Without a value, or with "-", the value is read from standard input.`,
 func (k *kvCommand) createCommand() *cobra.Command {
 	var v valueSource
 	cmd := &cobra.Command{
-		Use:               "create <bucket> <key> [value]",
-		Short:             "Set the value of a key only if the key does not exist or was deleted",
-		Args:              cli.Args("<bucket> <key> [value]"),
+		Use:     "create <bucket> <key> [value]",
+		Short:   "Set the value of a key only if the key does not exist or was deleted",
+		Example: `  cleat kv create CONFIG db.host db1`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			err := cli.Args("<bucket> <key> [value]")(cmd, args)
+			if len(args) == 1 {
+				return cli.WithHints(err, "to create a bucket: cleat kv add "+cli.Words(args[0]))
+			}
+			return err
+		},
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			return r.write(ctx, args[0], args[1], &v, argument(args, 2),
@@ -121,6 +134,7 @@ func (k *kvCommand) updateCommand() *cobra.Command {
 		Use:               "update " + pattern,
 		Short:             "Set the value of a key if it is at the given revision (compare-and-swap)",
 		Long:              "Sets the value of a key if the key is at the given revision (compare-and-swap).\n\nWith --file, omit the value argument.",
+		Example:           `  cleat kv update CONFIG db.host db2 41`,
 		ValidArgsFunction: k.completeKey,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if v.file != "" {
@@ -170,10 +184,12 @@ func (k *kvCommand) delCommand() *cobra.Command {
 
 With a filter such as 'tmp.>' or 'users.*.session', it shows the number of matching keys and asks before the server
 deletes them. Watchers see each delete. Keys that are written after the count are kept.`,
+		Example: `  cleat kv del CONFIG db.host
+  cleat kv del CONFIG 'tmp.>'`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			switch bucket := len(args) == 1 || args[1] == ""; {
+			switch bucket := len(args) == 1; {
 			case bucket && r.Message != "":
 				return cli.Usagef("--message needs a key or a filter: a deleted bucket keeps no history")
 			case bucket:
@@ -194,6 +210,7 @@ func (k *kvCommand) purgeCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "purge <bucket> <key>",
 		Short:             "Delete a key and its history, leaving only a marker",
+		Example:           `  cleat kv purge CONFIG db.password`,
 		Args:              cli.Args("<bucket> <key>"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

@@ -134,11 +134,8 @@ func Group(cmd *cobra.Command) *cobra.Command {
 			return cmd.Help()
 		}
 		e := Usagef("unknown command %q for %q", args[0], cmd.CommandPath())
-		cmd.SuggestionsMinimumDistance = suggestionDistance
-		for _, s := range cmd.SuggestionsFor(args[0]) {
-			if !farFetched(args[0], s) {
-				e.Hints = append(e.Hints, "did you mean "+s+"?")
-			}
+		for _, s := range suggestions(cmd, args[0]) {
+			e.Hints = append(e.Hints, "did you mean "+s+"?")
 		}
 		if !cmd.HasParent() && slices.Contains(natsCommands, args[0]) {
 			e.Hints = append(e.Hints, "the nats tool has this command and works with cleat: nats "+Words(args...))
@@ -147,6 +144,23 @@ func Group(cmd *cobra.Command) *cobra.Command {
 		return e
 	}
 	return cmd
+}
+
+// suggestions returns the commands of a group that an unknown word may stand for. A declared synonym excludes guesses by
+// spelling.
+func suggestions(group *cobra.Command, typed string) []string {
+	for _, sub := range group.Commands() {
+		if slices.Contains(sub.SuggestFor, typed) {
+			return []string{sub.Name()}
+		}
+		for _, nested := range sub.Commands() {
+			if slices.Contains(nested.SuggestFor, typed) {
+				return []string{sub.Name() + " " + nested.Name()}
+			}
+		}
+	}
+	group.SuggestionsMinimumDistance = suggestionDistance
+	return slices.DeleteFunc(group.SuggestionsFor(typed), func(s string) bool { return farFetched(typed, s) })
 }
 
 // Negatable declares a switch and its opposite: --name and --no-name.

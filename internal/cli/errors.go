@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/config"
@@ -60,6 +61,18 @@ func (e *Error) Class() natskv.Class {
 // Usagef is an error in how the command was called.
 func Usagef(format string, args ...any) *Error {
 	return &Error{Code: ExitUsage, Err: fmt.Errorf(format, args...)}
+}
+
+// WithHints returns err with further advice. It returns a nil or silent error unchanged.
+func WithHints(err error, hints ...string) error {
+	own, ok := errors.AsType[*Error](err)
+	if err == nil || ok && own.Err == nil {
+		return err
+	}
+	if ok {
+		hints = slices.Concat(own.Hints, hints)
+	}
+	return &Error{Code: ExitCode(err), Err: err, Hints: hints}
 }
 
 // Report prints an error and its hints, with the target added to the commands that they suggest, and returns the exit

@@ -126,16 +126,25 @@ func unknownFlag(fs *flag.FlagSet, err error) error {
 	return err
 }
 
+// spellings returns each name of a flag with underscores and with dashes between its words.
+func spellings(names []string) (all []string) {
+	for _, n := range names {
+		all = append(all, strings.ReplaceAll(n, "-", "_"), strings.ReplaceAll(n, "_", "-"))
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
 // direct declares names of a flag that is not part of the configuration.
 func direct[T any](declare func(*T, string, T, string), dst *T, names ...string) {
-	for _, n := range names {
+	for _, n := range spellings(names) {
 		declare(dst, n, *dst, "")
 	}
 }
 
 // override declares names of a flag whose value, once read, changes the configuration.
 func override[T any](f *Flags, fs *flag.FlagSet, read func(string) (T, error), set func(*Config, T), names ...string) {
-	for _, n := range names {
+	for _, n := range spellings(names) {
 		take := func(s string) error {
 			t, err := read(s)
 			if err == nil {
@@ -157,14 +166,14 @@ func (f *Flags) declare(fs *flag.FlagSet) {
 	direct(fs.StringVar, &f.ConfigFile, "c", "config")
 	direct(fs.StringVar, &f.Signal, "sl", "signal")
 	direct(fs.BoolVar, &f.Check, "t")
-	direct(fs.StringVar, &f.TestReload, "test_reload", "test-reload")
-	direct(fs.BoolVar, &f.NewCluster, "new-cluster", "new_cluster")
+	direct(fs.StringVar, &f.TestReload, "test_reload")
+	direct(fs.BoolVar, &f.NewCluster, "new-cluster")
 	direct(fs.BoolVar, &f.Version, "v", "version")
 	direct(fs.BoolVar, &f.HelpTLS, "help_tls")
-	direct(fs.BoolVar, &f.Strict, "strict-config", "strict_config")
-	direct(fs.BoolVar, &f.IgnoreForeign, "ignore-nats-server-data", "ignore_nats_server_data")
-	direct(fs.BoolVar, &f.HoldFormat, "hold-format", "hold_format")
-	direct(fs.BoolVar, &f.TrustLocalData, "trust-local-data", "trust_local_data")
+	direct(fs.BoolVar, &f.Strict, "strict-config")
+	direct(fs.BoolVar, &f.IgnoreForeign, "ignore-nats-server-data")
+	direct(fs.BoolVar, &f.HoldFormat, "hold-format")
+	direct(fs.BoolVar, &f.TrustLocalData, "trust-local-data")
 	direct(fs.StringVar, &f.auth.user, "user")
 	direct(fs.StringVar, &f.auth.password, "pass")
 	direct(fs.StringVar, &f.auth.token, "auth")

@@ -63,6 +63,7 @@ func TestFlags(t *testing.T) {
 		{"-console", func(c *Config) bool { return c.Monitor.Console == ConsoleOn }},
 		{"-lease_reads", func(c *Config) bool { return c.KV.LeaseReads }},
 		{"-kv_storage rocksdb -stale_reads", func(c *Config) bool { return c.KV == KV{Storage: "rocksdb", StaleReads: true} }},
+		{"--min-replicas 3 -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.KV.MinReplicas == 3 }},
 		{"-min_replicas 3 -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.KV.MinReplicas == 3 }},
 		{"-replace_after 90s -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.ReplaceAfter == 90*time.Second }},
 		{"-replace_after 0 -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.ReplaceAfter < 0 }},

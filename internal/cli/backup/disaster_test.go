@@ -103,7 +103,7 @@ func TestBackupsWithoutOwner(t *testing.T) {
 	if stranger, _ := other.follow(); stranger.head.Parent != nil || stranger.head.Adopts != "" {
 		t.Fatalf("%+v", stranger.head)
 	} else {
-		r.ok(r.store.delete(r.ctx, stranger.head.ID))
+		r.ok(r.store.delete(r.ctx, stranger.head))
 	}
 	if next, _ := r.follow(); next.head.Parent == nil {
 		t.Fatal("the upgrade started a new chain")

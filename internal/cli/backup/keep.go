@@ -28,14 +28,14 @@ func (k *keeper) poll(ctx context.Context, w *writer) {
 	}
 	k.due = time.Now().Add(max(f.Interval, min(*f.Keep/2, f.FullInterval, time.Hour)))
 	// A clock that is ahead, here or in the cluster, must not make backups look old.
-	id, now := w.head.ID, time.Now()
+	own, now := w.head.identity(), time.Now()
 	if w.head.To.Before(now) {
 		now = w.head.To
 	}
-	k.pruned = id
+	k.pruned = own.ID
 	k.running.Go(func() {
 		defer k.busy.Store(false)
-		pruned, err := f.Store.prune(ctx, now, *f.Keep, false, id)
+		pruned, err := f.Store.prune(ctx, now, *f.Keep, false, own)
 		for _, s := range pruned {
 			f.Notify(fmt.Sprintf("deleted backup %s (%s)", s.ID, cli.Bytes(uint64(s.Bytes))))
 		}

@@ -29,11 +29,12 @@ type pruner struct {
 //
 // Damage or a failed deletion does not stop it. It prunes the rest and then returns an error.
 func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool) ([]Summary, error) {
-	return s.prune(ctx, now, keep, dryRun, "")
+	return s.prune(ctx, now, keep, dryRun, nil)
 }
 
-// prune is Prune for a caller that is writing the backup with the ID own.
-func (s *Store) prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool, own string) ([]Summary, error) {
+// prune is Prune for a continuous backup that is writing own, if that is not nil. It then considers only the continuous
+// backups of the same owner and selection, because the others in the target have their own retention.
+func (s *Store) prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool, own *head) ([]Summary, error) {
 	c, err := s.catalog(ctx)
 	if err != nil {
 		return nil, err
@@ -43,7 +44,8 @@ func (s *Store) prune(ctx context.Context, now time.Time, keep time.Duration, dr
 	}
 	p := &pruner{c, map[string]bool{}}
 	for _, h := range c.heads {
-		if h.ID == own || h.Manifests > 0 && now.Sub(h.To) <= keep || h.Manifests == 0 && now.Sub(h.Started) < activeFor {
+		if own != nil && (h.ID == own.ID || !own.supersedes(h)) ||
+			h.Manifests > 0 && now.Sub(h.To) <= keep || h.Manifests == 0 && now.Sub(h.Started) < activeFor {
 			p.keep(h)
 		}
 	}
@@ -76,7 +78,7 @@ func (s *Store) prune(ctx context.Context, now time.Time, keep time.Duration, dr
 			continue
 		}
 		if !dryRun {
-			if err := s.delete(ctx, h.ID); err != nil {
+			if err := s.delete(ctx, h); err != nil {
 				errs = append(errs, fmt.Errorf("delete backup %s: %w", h.ID, err))
 				p.keep(h)
 				continue
@@ -105,6 +107,16 @@ func (s *Store) isDirectory() bool {
 	}
 	_, err := os.Stat(string(d))
 	return err == nil
+}
+
+// supersedes reports whether other is a continuous backup of the same streams as h.
+func (h *head) supersedes(other *head) bool {
+	return other.Follow && other.Owner == h.Owner && slices.Equal(other.Selection, h.Selection)
+}
+
+// identity returns a head without checkpoints, which says only whose backup h is.
+func (h *head) identity() *head {
+	return &head{ID: h.ID, Follow: h.Follow, Owner: h.Owner, Selection: h.Selection}
 }
 
 func isComplete(h *head) bool { return !h.Complete.IsZero() && h.Problem == "" }
@@ -171,10 +183,11 @@ func (p *pruner) keepIntact(ctx context.Context, s *Store, heads []*head, all *R
 
 // delete removes a backup's own files, and leaves any others in its directory. It marks the backup as incomplete first
 // and removes its head last, so that a partly deleted backup looks neither complete nor damaged.
-func (s *Store) delete(ctx context.Context, id string) error {
+func (s *Store) delete(ctx context.Context, h *head) error {
+	id := h.ID
 	// Ignore an error, because this write fails on a full disk, where the deletion is needed most. The next prune
 	// finishes an interrupted deletion either way.
-	_ = writeRecord(ctx, s.Target, id+"/"+headName, &head{ID: id})
+	_ = writeRecord(ctx, s.Target, id+"/"+headName, h.identity())
 	entries, err := s.Target.list(ctx, id)
 	if err != nil {
 		return err

@@ -219,7 +219,7 @@ func (w *writer) close() {
 		committed = h.Manifests
 	}
 	if w.saved.begun && committed == 0 {
-		_ = w.store.delete(ctx, w.head.ID)
+		_ = w.store.delete(ctx, w.head)
 		return
 	}
 	for _, name := range leftovers {

@@ -30,8 +30,7 @@ func Explain(err error, bucket, key string) error {
 	case errors.As(err, &kind):
 		return &cli.Error{Code: cli.ExitCode(err), Err: err, Hints: kindHints[kind]}
 	case errors.Is(err, jetstream.ErrBucketNotFound), errors.Is(err, jetstream.ErrStreamNotFound):
-		return advise(cli.ExitNotFound, "bucket not found: "+bucket,
-			"create it: cleat kv add "+bucket, "list buckets: cleat kv ls")
+		return &cli.Error{Code: cli.ExitNotFound, Err: missingBucket(bucket), Hints: []string{"create it: cleat kv add " + bucket, listBucketsHint}}
 	case errors.Is(err, jetstream.ErrBadBucket):
 		return advise(cli.ExitGeneral, "bucket not valid key-value store: "+bucket,
 			"stream KV_"+bucket+" exists but was not created as a bucket")

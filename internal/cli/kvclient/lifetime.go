@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/nats-io/nats.go"
@@ -97,6 +98,9 @@ func (o *overwrite) lifetimeChange(cfg *api.StreamConfig) string {
 	case oldLease != "" && lease != oldLease:
 		return fmt.Sprintf("has moved from lease %s to lease %s", oldLease, lease)
 	case oldTTL != "" && oldTTL != "never" && o.header.Get(header.TTL) == "" && !cfg.KeepsTTL():
+		if strings.Trim(oldTTL, "0123456789") == "" { // A bare number is in seconds.
+			oldTTL += "s"
+		}
 		return fmt.Sprintf("no longer has its TTL of %s; to keep a TTL, put the key with --ttl, or give the bucket --keep-ttl", oldTTL)
 	}
 	return ""

@@ -3,10 +3,14 @@ package kvclient
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -31,4 +35,31 @@ func (c Client) OpenForKey(ctx context.Context, bucket, key string) (*natskv.Buc
 		return nil, jetstream.ErrInvalidKey
 	}
 	return natskv.Open(ctx, c.JS, bucket)
+}
+
+// missingBucket is the error for a bucket that does not exist.
+type missingBucket string
+
+func (b missingBucket) Error() string { return "bucket not found: " + string(b) }
+
+const listBucketsHint = "list buckets: cleat kv ls"
+
+// SuggestBucket replaces the advice to create a missing bucket if an existing one has a similar name.
+func (c Client) SuggestBucket(ctx context.Context, err error) error {
+	missing, ok := errors.AsType[missingBucket](err)
+	if !ok {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout/2)
+	defer cancel()
+	c.Tolerate("STREAM.NAMES")
+	names, _ := c.BucketNames(ctx) // A failure costs only the suggestion.
+	byLowerCase := map[string]string{}
+	for _, name := range names {
+		byLowerCase[strings.ToLower(name)] = name
+	}
+	if near := byLowerCase[config.Nearest(string(missing), slices.Collect(maps.Keys(byLowerCase)))]; near != "" && near != string(missing) {
+		return &cli.Error{Code: cli.ExitCode(err), Err: err, Hints: []string{"did you mean " + near + "?", listBucketsHint}}
+	}
+	return err
 }
