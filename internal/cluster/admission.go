@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -196,7 +197,7 @@ func (s *Stream) Propose(command []byte, w Waiter) {
 
 // Publish is Propose for a message that need not be encoded yet.
 func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
-	if s.gone.Load() {
+	if s.gone.Load() || !s.formatHas(p.Kind()) {
 		w.Done(nil, ErrUnavailable)
 		return
 	}
@@ -219,6 +220,18 @@ func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
 		w = &settling{w, settle}
 	}
 	s.route.Propose(*p, w)
+}
+
+// formatHas reports whether every server can apply a kind of command. An unknown kind would stop an older server's
+// replica. Proposers check the format too, to choose an older command or to give a better error.
+func (s *Stream) formatHas(kind stream.Kind) bool {
+	format := kind.Format()
+	if format <= meta.FormatBase || s.c.Understands(format) || format <= s.c.Identity().Format {
+		return true
+	}
+	// Below meta.FormatIdentity the format can fall again, and the leases that a bucket has by then must still end.
+	m := s.Machine()
+	return format == meta.FormatLeases && m != nil && m.LeasesOn()
 }
 
 // publishPaced proposes a command once the account's limit on in-flight bytes allows it; see quota.Account.Enter.
@@ -279,7 +292,8 @@ func (s *Stream) admitContained(p *stream.Proposal) (settle func(result any, err
 // command. The waiter is always called, with ErrUnavailable if the term was over before.
 func (s *Stream) ProposeIn(term uint64, command []byte, w Waiter) {
 	r := s.rep.Load()
-	if r == nil || s.gone.Load() || r.ProposeIn(term, command, forward.InTerm{Waiter: containedWaiter{w, s.c.opts.Logger}}) != nil {
+	if r == nil || s.gone.Load() || !s.formatHas(stream.Kind(command[0])) ||
+		r.ProposeIn(term, command, forward.InTerm{Waiter: containedWaiter{w, s.c.opts.Logger}}) != nil {
 		w.Done(nil, ErrUnavailable)
 	}
 }

@@ -51,7 +51,7 @@ func (s *Stream) adoptLeases() {
 	s.c.Go(func() {
 		defer s.adopting.Store(false)
 		for m.AdoptsLeases() && s.leads() {
-			if _, err := s.commit([]byte{byte(stream.KindAdoptLeases)}); err != nil {
+			if _, err := s.commit(stream.EncodeAdoptLeases()); err != nil {
 				return // The maintenance loop tries again.
 			}
 		}

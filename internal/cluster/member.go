@@ -69,7 +69,7 @@ func (s *Stream) configure() {
 	if m.ConfigRevision() >= a.Revision {
 		if m.NeedsTracking() && s.c.Understands(meta.FormatSteps) {
 			// The command is idempotent, and the maintenance loop repeats it after a failure.
-			_ = r.Propose([]byte{byte(stream.KindTrackVanished)}, WaiterFunc(func(any, error) {}))
+			_ = r.Propose(stream.EncodeTrackVanished(), WaiterFunc(func(any, error) {}))
 		}
 		return
 	}

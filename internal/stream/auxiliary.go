@@ -40,22 +40,12 @@ func (s *Stream) AuxiliaryGrowth(p *Proposal, cfg *api.StreamConfig) (bytes int6
 	if len(p.Encoded) == 0 {
 		return s.messageGrowth(Message{p.Subject, p.Header, nil}, cfg)
 	}
-	switch body := p.Encoded[1:]; Kind(p.Encoded[0]) {
-	case KindLeaseGrant:
-		return leaseOverhead
-	case KindConsumer:
-		return s.consumerGrowth(body)
-	case KindFollow:
-		return s.followGrowth(body)
-	case KindTrial:
+	row := &kinds[p.Kind()]
+	if row.unsized {
 		return 0
-	case KindCopied:
-		d := fields.Reader{B: body}
-		bytes = s.positionGrowth(string(d.Bytes()))
-	case KindMirrored, KindMirroredBatch:
-		if cfg.Mirror != nil {
-			bytes = s.positionGrowth(cfg.Mirror.Key())
-		}
+	}
+	if row.auxiliary != nil {
+		bytes = row.auxiliary(s, p.Encoded[1:], cfg)
 	}
 	p.EachMessage(func(m Message) bool {
 		bytes += s.messageGrowth(m, cfg)
@@ -82,7 +72,21 @@ func (s *Stream) messageGrowth(m Message, cfg *api.StreamConfig) (bytes int64) {
 	return bytes
 }
 
-func (s *Stream) consumerGrowth(body []byte) int64 {
+func leaseGrowth(*Stream, []byte, *api.StreamConfig) int64 { return leaseOverhead }
+
+func sourceGrowth(s *Stream, body []byte, _ *api.StreamConfig) int64 {
+	d := fields.Reader{B: body}
+	return s.positionGrowth(string(d.Bytes()))
+}
+
+func mirrorGrowth(s *Stream, _ []byte, cfg *api.StreamConfig) int64 {
+	if cfg.Mirror == nil {
+		return 0
+	}
+	return s.positionGrowth(cfg.Mirror.Key())
+}
+
+func consumerGrowth(s *Stream, body []byte, _ *api.StreamConfig) int64 {
 	var c consumer.Create
 	if json.Unmarshal(body, &c) != nil {
 		return 0 // It is refused when it is applied.

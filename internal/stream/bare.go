@@ -2,11 +2,6 @@ package stream
 
 import "github.com/cleatkv/cleat/internal/header"
 
-// KindBareBatch is like KindBatch, but may contain "bare" messages: those without a batch id header. The precondition
-// headers of a bare message are checked but not stored, so its value can be as large as that of a plain put. It needs
-// meta.FormatBareMembers.
-const KindBareBatch Kind = 45
-
 // ttlLineMax is the longest TTL header line that does not count against the size limits of a bare message; see
 // KindBareBatch.
 const ttlLineMax = 32

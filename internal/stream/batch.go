@@ -186,3 +186,11 @@ func (h *ahead) writes(pattern string) bool {
 	}
 	return false
 }
+
+func (a *apply) batchCommand(kind Kind, body []byte, r *Result) error {
+	all, err := decodeBatch(body)
+	if err != nil {
+		return err
+	}
+	return a.applyBatch(kind, nil, all, r)
+}

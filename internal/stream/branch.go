@@ -10,13 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Commands about histories. They need meta.FormatHistories.
-const (
-	KindBranch Kind = 63 // start a new history: | JSON of Branch |
-	KindRetire Kind = 64 // stop or resume the writes to a stream that was never written to: | token uvarint | stop 1 |
-	KindFollow Kind = 65 // record which history a mirror or source copies: | JSON of Follow |
-)
-
 // auxLineage holds the JSON of a lineage. It is absent while the stream has its first history.
 const auxLineage = "history"
 
@@ -77,15 +70,7 @@ type Branch struct {
 // Encode returns the bytes of the command.
 func (b *Branch) Encode() []byte { return appendJSON([]byte{byte(KindBranch)}, b) }
 
-func (a *apply) historyCommand(kind Kind, body []byte, r *Result) error {
-	switch kind {
-	case KindRetire:
-		return a.retire(body, r)
-	case KindAdoptLeases:
-		return a.adoptLeases()
-	case KindFollow:
-		return a.follow(body, r)
-	}
+func (a *apply) applyBranch(body []byte, _ *Result) error {
 	var b Branch
 	if err := json.Unmarshal(body, &b); err != nil {
 		return fmt.Errorf("%w: %w", errCommand, err)

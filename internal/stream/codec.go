@@ -181,3 +181,9 @@ func takeBytes(b []byte) (part, rest []byte, err error) {
 	}
 	return nil, nil, errCommand
 }
+
+func decodePurgeAhead(body []byte) (Purge, error) {
+	p, err := decodePurgeSome(body)
+	p.Ahead = true
+	return p, err
+}

@@ -2,36 +2,6 @@ package stream
 
 import "github.com/cleatkv/cleat/internal/api"
 
-// Kind tells commands apart. The values stand in the Raft log: they are never reused, and the
-// encoding of a kind never changes. A change of meaning takes a new kind.
-type Kind uint8
-
-// Commands of a stream's log. See codec.go for their encoding.
-const (
-	KindPublish       Kind = 1  // store a message, after all checks
-	KindDelete        Kind = 2  // remove or erase one message by sequence
-	KindPurge         Kind = 3  // remove many: filter, up to a sequence, keeping some
-	KindConfigure     Kind = 4  // replace the configuration (create and update)
-	KindExpire        Kind = 5  // the leader's clock says: remove what has expired as of the stamp
-	KindConsumer      Kind = 6  // create or update a durable consumer
-	KindConsumerGone  Kind = 7  // delete a durable consumer
-	KindConsumerState Kind = 8  // deliveries and acknowledgements of a durable consumer
-	KindCopied        Kind = 9  // store a message of a source, if it is the one to come next
-	KindMirrored      Kind = 10 // store a message of the mirror's origin, or pass over missing ones
-	KindPurgeSome     Kind = 11 // remove many, but not too many at a time
-	KindCompare       Kind = 12 // change nothing, and hold on to the state, for it to be compared with that of the other replicas
-	KindRestored      Kind = 13 // store a message of a backup, or pass over missing ones
-	KindScheduled     Kind = 15 // say what is next for a schedule, and publish its message if it is due; as KindBatch
-	KindFast          Kind = 16 // store several messages, each for itself; as KindBatch
-	KindTrial         Kind = 20 // judge a message and change nothing; as KindBatch
-	KindMirroredBatch Kind = 27 // store several messages of the mirror's origin, all or none; needs meta.FormatConsumers
-	KindPurgeAhead    Kind = 28 // as KindPurgeSome, with Purge.Ahead; needs meta.FormatConsumers
-	KindBatch         Kind = 14 // store several messages, all or none; only where all servers know it, see api.StreamConfig.AllowAtomicPublish
-
-	KindLogTime      Kind = 30 // record the offset between log time and the wall clock
-	KindExpireNewest Kind = 31 // remove the newest messages of a key that have expired as of the stamp
-)
-
 // Delete removes one message; with Erase its bytes are overwritten too. If Seq is outside the stream, the refusal has Result.Seq
 // set to the first sequence or to the next one, whichever is nearer.
 type Delete struct {

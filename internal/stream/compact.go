@@ -11,14 +11,6 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// KindCompact removes deleted keys. It only nominates markers: whether each is still its key's newest revision, old
-// enough and not needed by a lock is decided at apply. It needs meta.FormatCompaction.
-//
-//	| mode 1 | ascending revisions of markers, each a uvarint relative to the previous one |
-//
-// In the result, Purged is the number of removed revisions. Seq is the first unfinished marker, or 0.
-const KindCompact Kind = 50
-
 // CompactMode says what a compaction removes.
 type CompactMode byte
 

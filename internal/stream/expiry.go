@@ -311,3 +311,10 @@ func (a *apply) storeMarker(subj string, r *Result) error {
 	r.Republish = append(r.Republish, stored.Republish...)
 	return err
 }
+
+func (a *apply) applyExpire(_ []byte, r *Result) error { return a.expire(ExpireMax, r) }
+
+func (a *apply) applyExpireNewest(filter []byte, r *Result) (err error) {
+	r.Purged, err = a.expireNewest(string(filter), r)
+	return err
+}

@@ -58,7 +58,7 @@ func (a *apply) follow(body []byte, r *Result) error {
 }
 
 // followGrowth is AuxiliaryGrowth for a Follow command.
-func (s *Stream) followGrowth(body []byte) int64 {
+func followGrowth(s *Stream, body []byte, _ *api.StreamConfig) int64 {
 	var f Follow
 	if json.Unmarshal(body, &f) != nil {
 		return 0

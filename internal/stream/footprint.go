@@ -29,7 +29,7 @@ func (p *Proposal) EachMessage(fn func(Message) bool) bool {
 // Size returns the bytes that the command's messages would occupy in a stream if they were stored unchanged.
 // Stream.Growth estimates what the stream adds to them.
 func (p *Proposal) Size() (bytes int64) {
-	if !p.Stores() || p.is(KindScheduled) || p.is(KindTrial) {
+	if !p.Stores() || kinds[p.Kind()].unsized {
 		return 0
 	}
 	decoded := p.EachMessage(func(m Message) bool {
@@ -51,15 +51,8 @@ func (s *Stream) Growth(p *Proposal) (bytes int64) {
 	set := s.settings.Load()
 	switch {
 	case set == nil:
-	case p.is(KindScheduled):
-		if c, err := decodeScheduled(p.Encoded[1:]); err == nil && c.Fire {
-			if c.BytesMax > 0 {
-				return c.BytesMax
-			}
-			return s.ScheduledSize(c.Seq)
-		}
-	case p.is(KindDeleteKeys), p.is(KindLeaseRevokeAs):
-		return p.bulkMarkers().growth(&s.leases)
+	case kinds[p.Kind()].growth != nil:
+		return kinds[p.Kind()].growth(s, p.Encoded)
 	case set.transform != nil:
 		p.EachMessage(func(m Message) bool {
 			bytes += int64(max(0, len(set.transform.apply(m.Subject, 0))-len(m.Subject)))
@@ -67,6 +60,21 @@ func (s *Stream) Growth(p *Proposal) (bytes int64) {
 		})
 	}
 	return bytes
+}
+
+func markerGrowth(s *Stream, command []byte) int64 {
+	return (&Proposal{Encoded: command}).bulkMarkers().growth(&s.leases)
+}
+
+func scheduledGrowth(s *Stream, command []byte) int64 {
+	c, err := decodeScheduled(command[1:])
+	switch {
+	case err != nil || !c.Fire:
+		return 0
+	case c.BytesMax > 0:
+		return c.BytesMax
+	}
+	return s.ScheduledSize(c.Seq)
 }
 
 // ScheduledSize returns an upper bound on the size of the message that a schedule would store now.

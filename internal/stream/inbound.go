@@ -51,26 +51,11 @@ const (
 // Check validates the sequence, time, subject and size of each message that the command restores from a backup or
 // copies from another stream. Unlike a client's publish, such a message has not passed the protocol parser.
 func (p *Proposal) Check(cfg *api.StreamConfig) *api.Error {
-	if len(p.Encoded) == 0 {
+	kind := p.Kind()
+	if kinds[kind].imported == nil {
 		return nil
 	}
-	var (
-		all []*mirroredParts
-		err error
-	)
-	kind, body := Kind(p.Encoded[0]), p.Encoded[1:]
-	switch kind {
-	case KindMirrored, KindRestored:
-		all = make([]*mirroredParts, 1)
-		all[0], err = decodeMirrored(body)
-	case KindMirroredBatch:
-		all, err = decodeMirroredBatch(body)
-	case KindCopied:
-		var c *copiedParts
-		if c, err = decodeCopied(body); err == nil {
-			all = []*mirroredParts{{seq: c.seq, publishParts: c.publishParts}}
-		}
-	}
+	all, err := kinds[kind].imported(p.Encoded[1:])
 	if err != nil {
 		return api.ErrStoreFailed.With(err)
 	}

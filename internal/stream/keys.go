@@ -10,11 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// KindDeleteKeys stores a delete marker for each key that matches a filter. It needs meta.FormatAudit.
-//
-//	| header length uvarint | header | as PurgeSome |
-const KindDeleteKeys Kind = 40
-
 // EncodeDeleteKeys returns a command that examines up to keys.Most subjects that match keys.Filter and sort after
 // keys.After. The command stores a delete marker with the given header on each subject whose newest message is a value
 // with a sequence of at most keys.Seq (0: the last sequence).

@@ -14,17 +14,6 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Commands about leases. All need meta.FormatLeases. An id is encoded as | length uvarint | id |.
-const (
-	KindLeasesOn      Kind = 32 // act on lease headers from now on, as every lease command implies
-	KindLeaseGrant    Kind = 33 // | id |: create a lease
-	KindLeaseRevoke   Kind = 34 // | id |: delete a lease and its keys
-	KindLeaseExpire   Kind = 35 // | id | ...: the same for leases whose deadline has passed on the leader
-	KindLeaseTakeover Kind = 36 // a new leader restarts the TTLs; see Lease.Extensions
-	KindLeaseRenewed  Kind = 37 // | id | ...: reset Lease.Extensions
-	KindSessionBind   Kind = 38 // | id | conn uvarint | since uvarint | ...: set Lease.Conn and Lease.Since
-)
-
 // EncodeLeases encodes a lease command of the given kind whose body is a list of lease ids. The list may be empty.
 func EncodeLeases(kind Kind, ids ...string) []byte {
 	b := []byte{byte(kind)}

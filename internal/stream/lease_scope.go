@@ -13,12 +13,6 @@ import (
 // command carries a scope: the subjects that its sender may write. When the command is applied, the scope is checked
 // against the lease's current keys.
 
-// KindLeaseRevokeAs is KindLeaseRevoke with a permission check: the sender must be allowed to write every key of the
-// lease. It needs meta.FormatLeaseScopes.
-//
-//	| id | scope | writer | message |    each with a length uvarint
-const KindLeaseRevokeAs Kind = 44
-
 // Revocation is the body of KindLeaseRevokeAs.
 type Revocation struct {
 	ID              string

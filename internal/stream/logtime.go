@@ -31,7 +31,7 @@ func EncodeLogTime(offset int64) []byte {
 // yet. Any goroutine may call it.
 func (s *Stream) LogTime() *LogTime { return s.logTime.Load() }
 
-func (a *apply) recordLogTime(body []byte) error {
+func (a *apply) applyLogTime(body []byte, _ *Result) error {
 	d := fields.Reader{B: body}
 	offset := int64(d.Uvarint())
 	if d.Bad || len(d.B) > 0 || offset < 0 {

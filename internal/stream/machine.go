@@ -55,6 +55,7 @@ type Stream struct {
 	idleLocks idleLocks
 
 	// The rest belongs to the owner alone.
+	applying apply // reused, so that a log entry allocates none
 	lastID   []byte
 	ageHead  ageHead
 	trimming []byte  // the record auxTrim, or nil
@@ -205,7 +206,9 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 		defer s.mu.Unlock()
 	}
 	defer tx.Discard() // After a panic the engine must still close; see replica.PanicError.
-	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load(), lineage: s.lineage.Load(), term: at.Term}
+	a := &s.applying
+	defer func() { *a = apply{} }()
+	*a = apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load(), lineage: s.lineage.Load(), term: at.Term}
 	a.vanished = s.vanished.Load()
 	if stamp < s.backlogAt.Load() { // After a clock correction, reads would otherwise skip new keys as expired.
 		s.backlogAt.Store(stamp)
@@ -350,112 +353,15 @@ func (a *apply) execute(command []byte, r *Result) error {
 	}
 	kind, body := Kind(command[0]), command[1:]
 	a.s.observers.changes.single = kind == KindPublish
-	switch kind {
-	case KindPublish:
-		p, err := decodePublish(body)
-		if err != nil {
-			return err
-		}
-		return a.publish(p, r)
-	case KindBatch, KindBareBatch:
-		all, err := decodeBatch(body)
-		if err != nil {
-			return err
-		}
-		return a.applyBatch(kind, nil, all, r)
-	case KindTxn:
-		return a.applyTxn(body, r)
-	case KindFast:
-		return a.applyFast(body, r)
-	case KindScheduled:
-		c, err := decodeScheduled(body)
-		if err != nil {
-			return err
-		}
-		return a.applyScheduled(&c, r)
-	case KindTrial:
-		p, err := decodePublish(body)
-		if err != nil {
-			return err
-		}
-		return a.applyTrial(p, r)
-	case KindDelete:
-		d, err := decodeDelete(body)
-		if err != nil {
-			return err
-		}
-		return a.delete(d, r)
-	case KindPurge:
-		p, err := decodePurge(body)
-		if err != nil {
-			return err
-		}
-		return a.purge(p, r)
-	case KindPurgeSome, KindPurgeAhead:
-		p, err := decodePurgeSome(body)
-		if err != nil {
-			return err
-		}
-		p.Ahead = kind == KindPurgeAhead
-		return a.purge(p, r)
-	case KindAuditedPurge:
-		return a.applyAuditedPurge(body, r)
-	case KindKeyPurge:
-		return a.applyKeyPurge(body, r)
-	case KindCompact:
-		return a.applyCompact(body, r)
-	case KindDeleteKeys:
-		return a.applyDeleteKeys(body, r)
-	case KindConfigure:
-		c, err := decodeConfigure(body)
-		if err != nil {
-			return err
-		}
-		return a.configure(c, r)
-	case KindExpire:
-		return a.expire(ExpireMax, r)
-	case KindExpireSome:
-		return a.expireSome(body, r)
-	case KindTrackVanished:
-		a.beginSteps()
-		return nil
-	case KindExpireNewest:
-		var err error
-		r.Purged, err = a.expireNewest(string(body), r)
-		return err
-	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
-		return a.leaseCommand(kind, body, r)
-	case KindBranch, KindRetire, KindFollow, KindAdoptLeases:
-		return a.historyCommand(kind, body, r)
-	case KindLogTime:
-		return a.recordLogTime(body)
-	case KindCompare:
-		a.freeze = true
-		return nil
-	case KindConsumer, KindConsumerGone, KindConsumerState:
-		return a.consumerCommand(kind, body, r)
-	case KindCopied:
-		c, err := decodeCopied(body)
-		if err != nil {
-			return err
-		}
-		return a.copied(c, r)
-	case KindMirrored:
-		m, err := decodeMirrored(body)
-		if err != nil {
-			return err
-		}
-		return a.mirrored(m, r)
-	case KindMirroredBatch:
-		return a.applyMirroredBatch(body, r)
-	case KindRestored:
-		m, err := decodeMirrored(body)
-		if err != nil {
-			return err
-		}
-		return a.restored(m, r)
+	if run := kinds[kind].apply; run != nil {
+		return run(a, body, r)
 	}
 	return fmt.Errorf("stream: command kind %d is unknown; was the log written by a newer version?", kind)
+}
+
+func (a *apply) applyCompare([]byte, *Result) error {
+	a.freeze = true
+	return nil
 }
 
 // now is the time of the command in progress. It never goes back behind a message: a new leader's

@@ -33,16 +33,16 @@ func (a *apply) jump(c *Configure) error {
 // A mirror has no leases, because its origin deletes their keys. After a promotion nothing would, and a lock would be
 // held forever. The bucket therefore recreates the leases of its copied keys, as a restore does, in bounded steps.
 
-// KindAdoptLeases takes the next of those steps. It needs meta.FormatHistories.
-const KindAdoptLeases Kind = 66
-
 // The bounds of one step.
 const adoptMessagesMax, adoptBytesMax = 1000, 4 << 20
 
 // AdoptsLeases reports whether the leader must propose KindAdoptLeases.
 func (s *Stream) AdoptsLeases() bool { return s.lineage.Load().Unleased != api.SeqSpan{} }
 
-func (a *apply) adoptLeases() error {
+// EncodeAdoptLeases returns a KindAdoptLeases command.
+func EncodeAdoptLeases() []byte { return []byte{byte(KindAdoptLeases)} }
+
+func (a *apply) applyAdoptLeases([]byte, *Result) error {
 	l, t := *a.lineage, a.leaseTable()
 	for n, size := 0, 0; l.Unleased != (api.SeqSpan{}) && n < adoptMessagesMax && size < adoptBytesMax; n++ {
 		seq, subj, ok := a.tx.NextSeq(nil, l.Unleased.First())

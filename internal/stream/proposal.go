@@ -28,58 +28,65 @@ func (p *Proposal) AppendTo(b []byte) []byte {
 	return AppendPublish(b, p.Subject, p.Header, p.Data)
 }
 
-// Stores reports whether the command may add messages. It returns true for any kind that is not listed, so that a new
-// kind of command cannot bypass the disk space checks.
-func (p *Proposal) Stores() bool {
+// Kind returns the kind of the command.
+func (p *Proposal) Kind() Kind {
 	if len(p.Encoded) == 0 {
-		return true
+		return KindPublish
 	}
-	switch Kind(p.Encoded[0]) {
-	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
-		// Lease commands skip the disk space checks, because a lease must be able to end on a full disk. That is safe
-		// because the number of leases and of their delete markers is limited.
-		return false
-	case KindDeleteKeys, KindLeaseRevokeAs:
-		return p.bulkMarkers().each > 0 // Small markers are bounded by the keys that are stored.
-	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState,
-		KindBranch, KindRetire, KindFollow, KindAdoptLeases, KindLogTime, KindCompact, KindKeyPurge, KindExpireNewest, KindExpireSome, KindTrackVanished:
-		return false
-	}
-	return true
+	return Kind(p.Encoded[0])
 }
 
+// Stores reports whether the command may add messages, and is therefore subject to the disk space checks.
+func (p *Proposal) Stores() bool {
+	stores := kinds[p.Kind()].stores
+	return stores == always || stores == ifLargeMarkers && p.bulkMarkers().each > 0
+}
+
+// messagesOf returns the messages that a command carries. It fails for a kind that carries none.
 func messagesOf(command []byte) ([]publishParts, error) {
 	if len(command) < 2 {
 		return nil, errCommand
 	}
-	switch body := command[1:]; Kind(command[0]) {
-	case KindPublish, KindTrial:
-		p, err := decodePublish(body)
-		return []publishParts{p}, err
-	case KindBatch, KindBareBatch:
-		return decodeBatch(body)
-	case KindTxn:
-		_, writes, err := decodeTxn(body)
-		return writes, err
-	case KindFast:
-		return decodeBatch(body[1:])
-	case KindCopied:
-		if c, err := decodeCopied(body); err == nil {
-			return []publishParts{c.publishParts}, nil
-		}
-	case KindMirroredBatch:
-		members, err := decodeMirroredBatch(body)
+	switch row := &kinds[command[0]]; {
+	case row.messages != nil:
+		return row.messages(command[1:])
+	case row.imported != nil:
+		members, err := row.imported(command[1:])
 		all := make([]publishParts, len(members))
 		for i, m := range members {
 			all[i] = m.publishParts
 		}
 		return all, err
-	case KindMirrored, KindRestored:
-		if m, err := decodeMirrored(body); err == nil {
-			return []publishParts{m.publishParts}, nil
-		}
 	}
 	return nil, errCommand
+}
+
+func oneMessage(body []byte) ([]publishParts, error) {
+	p, err := decodePublish(body)
+	return []publishParts{p}, err
+}
+
+func fastMessages(body []byte) ([]publishParts, error) { return decodeBatch(body[1:]) }
+
+func txnWrites(body []byte) ([]publishParts, error) {
+	_, writes, err := decodeTxn(body)
+	return writes, err
+}
+
+func mirroredMessage(body []byte) ([]*mirroredParts, error) {
+	m, err := decodeMirrored(body)
+	if err != nil {
+		return nil, err
+	}
+	return []*mirroredParts{m}, nil
+}
+
+func copiedMessage(body []byte) ([]*mirroredParts, error) {
+	c, err := decodeCopied(body)
+	if err != nil {
+		return nil, err
+	}
+	return []*mirroredParts{{seq: c.seq, publishParts: c.publishParts}}, nil
 }
 
 // messageLen is how many bytes appendMessage appends.

@@ -8,12 +8,6 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// KindAuditedPurge is the stream purge of one key of an audited bucket, which any writer of the key may request. If it
-// removes the key's value, it leaves a purge marker that names the writer. It occurs only inside a KindKeyPurge.
-//
-//	| seq uvarint | writer length uvarint | writer | subject |
-const KindAuditedPurge Kind = 68
-
 // EncodeAuditedPurge returns the command for p, which must name one key and keep no revisions.
 func EncodeAuditedPurge(p *Purge, writer string) []byte {
 	b := binary.AppendUvarint([]byte{byte(KindAuditedPurge)}, p.Seq)

@@ -10,12 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// KindKeyPurge wraps the stream purge of one key of a bucket. Clients compact a bucket with such purges, some time after
-// they saw that the key was deleted, so this kind protects a key that was written since. It needs meta.FormatCompaction.
-//
-//	| seq uvarint | keep uvarint | subject length uvarint | subject | the command to apply if this is no compaction |
-const KindKeyPurge Kind = 51
-
 // PurgesKey reports whether p, as a purge of the named stream, is about one key of a bucket.
 func (p *Purge) PurgesKey(stream string) bool {
 	return kv.IsBucket(stream) && subject.ValidLiteral(p.Filter)

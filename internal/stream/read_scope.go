@@ -2,6 +2,7 @@ package stream
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
@@ -31,34 +32,41 @@ func (ReadScope) Enables(command []byte) bool {
 }
 
 // Affects calls key for each subject that a command writes, and reports whether the command may change other subjects
-// too. It returns true for every command kind that is not listed below.
+// too. It returns true for every command kind whose row has no scope.
 func (r ReadScope) Affects(command []byte, key func([]byte)) (all bool) {
 	set := r.Stream.settings.Load()
 	if set == nil || len(command) == 0 {
 		return true
 	}
-	switch body := command[1:]; Kind(command[0]) {
-	case KindPublish:
-		p, err := decodePublish(body)
-		return err != nil || set.affects(p, key)
-	case KindBatch, KindBareBatch:
-		members, err := decodeBatch(body)
-		for _, p := range members {
-			all = all || set.affects(p, key)
-		}
-		return all || err != nil
-	case KindTxn:
-		checks, writes, err := decodeTxn(body)
-		for _, p := range append(checks, writes...) { // A check may expire its key.
-			all = all || set.affects(p, key)
-		}
-		return all || err != nil
-	case KindCompare, KindLeaseRenewed:
-		return false
-	case KindConsumer, KindConsumerGone, KindConsumerState:
-		return set.Config.Retention != api.LimitsRetention
-	}
-	return true
+	scope := kinds[command[0]].scope
+	return scope == nil || scope(set, command, key)
+}
+
+func noKeys(*settings, []byte, func([]byte)) bool { return false }
+
+// settledMessages is the scope of a consumer command, which can remove messages from a work queue or an interest stream.
+func settledMessages(set *settings, _ []byte, _ func([]byte)) bool {
+	return set.Config.Retention != api.LimitsRetention
+}
+
+// itsKey is itsMessages for a single message, without an allocation.
+func itsKey(set *settings, command []byte, key func([]byte)) bool {
+	p, err := decodePublish(command[1:])
+	return err != nil || set.affects(p, key)
+}
+
+func itsMessages(set *settings, command []byte, key func([]byte)) bool {
+	members, err := messagesOf(command)
+	return err != nil || set.affectsAny(members, key)
+}
+
+func txnKeys(set *settings, command []byte, key func([]byte)) bool {
+	checks, writes, err := decodeTxn(command[1:])
+	return err != nil || set.affectsAny(checks, key) || set.affectsAny(writes, key) // A check may expire its key.
+}
+
+func (set *settings) affectsAny(members []publishParts, key func([]byte)) (all bool) {
+	return slices.ContainsFunc(members, func(p publishParts) bool { return set.affects(p, key) })
 }
 
 // affects is ReadScope.Affects for one message.

@@ -372,3 +372,11 @@ func scheduledHeader(schedule, what *storage.Message, next int64) []byte {
 	}
 	return append(h, "\r\n"...)
 }
+
+func (a *apply) scheduledCommand(body []byte, r *Result) error {
+	c, err := decodeScheduled(body)
+	if err != nil {
+		return err
+	}
+	return a.applyScheduled(&c, r)
+}

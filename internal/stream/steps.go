@@ -11,9 +11,6 @@ import (
 
 // A log entry holds up every stream of its shard, so work that grows with a stream is spread over several (ADR 54).
 
-// KindExpireSome is KindExpire with a lower limit: | messages uvarint |. It needs meta.FormatSteps.
-const KindExpireSome Kind = 55
-
 // auxTrim is present while lowered limits are being applied: | phase 1 | the last subject that is done |.
 const auxTrim = "trim"
 

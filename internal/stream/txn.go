@@ -10,14 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/header"
 )
 
-// KindTxn is the atomic batch of a bucket. Unlike KindBareBatch, it needs no allow_atomic, understands api.Absent, and
-// has checks: conditions that store nothing. It needs meta.FormatConditions.
-//
-//	| size of the checks uv | checks | writes |
-//
-// Both parts are built by AppendMember, and either may be empty. A check has the key's subject, and its condition as data.
-const KindTxn Kind = 71
-
 // EncodeTxn returns the command that stores the writes if all conditions hold. Both parts may be in several pieces.
 func EncodeTxn(checks, writes [][]byte) []byte {
 	var size uint64

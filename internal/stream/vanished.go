@@ -6,10 +6,6 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
-// KindTrackVanished sets Configure.Stepwise, so that a bucket also keeps a changelog.Vanished. It is for buckets that were
-// last configured before meta.FormatSteps, and needs that format.
-const KindTrackVanished Kind = 56
-
 // issuesRevisions reports whether the stream is a bucket that has stored each of its revisions.
 func (set *settings) issuesRevisions() bool {
 	return set != nil && strings.HasPrefix(set.Config.Name, "KV_") && set.Config.Mirror == nil && !set.Config.Restoring()
@@ -64,4 +60,12 @@ func (a *apply) saveVanished() {
 		a.vanished.Save(a.tx)
 		a.s.vanished.Store(a.vanished)
 	}
+}
+
+// EncodeTrackVanished returns a KindTrackVanished command.
+func EncodeTrackVanished() []byte { return []byte{byte(KindTrackVanished)} }
+
+func (a *apply) applyTrackVanished([]byte, *Result) error {
+	a.beginSteps()
+	return nil
 }

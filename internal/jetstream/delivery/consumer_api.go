@@ -84,7 +84,7 @@ func (c *Consumer) Unpin(group string) {
 // GoneCommand returns the Raft command that deletes a replicated consumer.
 func (c *Consumer) GoneCommand() []byte {
 	cmd := consumer.Gone{Name: c.name, Created: c.created}
-	return append([]byte{byte(stream.KindConsumerGone)}, cmd.Encode()...)
+	return stream.EncodeConsumer(stream.KindConsumerGone, cmd.Encode())
 }
 
 // Delete ends the consumer and publishes an advisory. For a replicated consumer the caller commits GoneCommand first.

@@ -65,7 +65,7 @@ func (c *Consumer) propose() {
 	}
 	j.sent, j.sentReplies, j.next, j.nextReplies = j.next, j.nextReplies, nil, nil
 	j.inFlight = true
-	command := append([]byte{byte(stream.KindConsumerState)}, consumer.EncodeState(c.name, c.created, j.sent)...)
+	command := stream.EncodeConsumer(stream.KindConsumerState, consumer.EncodeState(c.name, c.created, j.sent))
 	c.mu.Unlock()
 	c.set.group.ProposeIn(c.term, command, cluster.WaiterFunc(c.proposed))
 }

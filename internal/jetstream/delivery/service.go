@@ -177,7 +177,7 @@ func (s *Service) CreateCommand(cmd *consumer.Create) []byte {
 	cmd.Sweep = s.opts.Understands(meta.FormatConsumers)
 	cmd.Lazy = s.opts.Understands(meta.FormatSteps)
 	cmd.Flow = cmd.Config.AckPolicy == api.AckFlowControl // Validation has refused it if a server lacks support.
-	return append([]byte{byte(stream.KindConsumer)}, cmd.Encode()...)
+	return stream.EncodeConsumer(stream.KindConsumer, cmd.Encode())
 }
 
 // Timer calls a function on a worker at a given time. Calls never overlap.

@@ -1,0 +1,224 @@
+package stream
+
+import (
+	"strconv"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// Kind is the first byte of a command. Values are stored in the Raft log, so they are never reused, and neither the
+// encoding nor the meaning of a kind ever changes.
+type Kind uint8
+
+// The commands of a stream's log. Each has a row in kinds, an example in kinds_test.go, and its encoding in
+// docs/dev/peer-protocol.md.
+const (
+	KindPublish       Kind = 1  // store a message, after all checks
+	KindDelete        Kind = 2  // remove or erase one message by sequence
+	KindPurge         Kind = 3  // remove many: filter, up to a sequence, keeping some
+	KindConfigure     Kind = 4  // replace the configuration (create and update)
+	KindExpire        Kind = 5  // remove the messages that have expired as of the stamp
+	KindConsumer      Kind = 6  // create or update a durable consumer
+	KindConsumerGone  Kind = 7  // delete a durable consumer
+	KindConsumerState Kind = 8  // deliveries and acknowledgements of a durable consumer
+	KindCopied        Kind = 9  // store the next message of a source
+	KindMirrored      Kind = 10 // store a message of the mirror's origin, or pass over missing ones
+	KindPurgeSome     Kind = 11 // KindPurge with a limit on the removed messages
+	KindCompare       Kind = 12 // freeze the state, to compare it with the other replicas
+	KindRestored      Kind = 13 // store a message of a backup, or pass over missing ones
+	KindBatch         Kind = 14 // store several messages, all or none
+	KindScheduled     Kind = 15 // advance a schedule, and publish its message if it is due
+	KindFast          Kind = 16 // store several messages independently
+	KindTrial         Kind = 20 // validate a message without storing it
+	KindMirroredBatch Kind = 27 // store several messages of the mirror's origin, all or none
+	KindPurgeAhead    Kind = 28 // as KindPurgeSome, with Purge.Ahead
+	KindLogTime       Kind = 30 // record the offset between log time and the wall clock
+	KindExpireNewest  Kind = 31 // remove the newest messages of a key that have expired as of the stamp
+	KindLeasesOn      Kind = 32 // act on lease headers from now on, as every lease command implies
+	KindLeaseGrant    Kind = 33 // | id |: create a lease
+	KindLeaseRevoke   Kind = 34 // | id |: delete a lease and its keys
+	KindLeaseExpire   Kind = 35 // | id | ...: the same for leases whose deadline has passed on the leader
+	KindLeaseTakeover Kind = 36 // a new leader restarts the TTLs; see Lease.Extensions
+	KindLeaseRenewed  Kind = 37 // | id | ...: reset Lease.Extensions
+	KindSessionBind   Kind = 38 // | id | conn uvarint | since uvarint | ...: set Lease.Conn and Lease.Since
+
+	// KindDeleteKeys stores a delete marker for each key that matches a filter.
+	//
+	//	| header length uvarint | header | as PurgeSome |
+	KindDeleteKeys Kind = 40
+
+	// KindLeaseRevokeAs is KindLeaseRevoke with a permission check: the sender must be allowed to write every key of the
+	// lease.
+	//
+	//	| id | scope | writer | message |    each with a length uvarint
+	KindLeaseRevokeAs Kind = 44
+
+	// KindBareBatch is like KindBatch, but may contain "bare" messages: those without a batch id header. The precondition
+	// headers of a bare message are checked but not stored, so its value can be as large as that of a plain put.
+	KindBareBatch Kind = 45
+
+	// KindCompact removes deleted keys. It only nominates markers: whether each is still its key's newest revision, old
+	// enough and not needed by a lock is decided at apply.
+	//
+	//	| mode 1 | ascending revisions of markers, each a uvarint relative to the previous one |
+	//
+	// In the result, Purged is the number of removed revisions. Seq is the first unfinished marker, or 0.
+	KindCompact Kind = 50
+
+	// KindKeyPurge wraps the stream purge of one key of a bucket. Clients compact a bucket with such purges, some time after
+	// they saw that the key was deleted, so this kind protects a key that was written since.
+	//
+	//	| seq uvarint | keep uvarint | subject length uvarint | subject | the command to apply if this is no compaction |
+	KindKeyPurge Kind = 51
+
+	// KindExpireSome is KindExpire with a lower limit: | messages uvarint |.
+	KindExpireSome Kind = 55
+
+	// KindTrackVanished sets Configure.Stepwise, so that a bucket also keeps a changelog.Vanished. It is for buckets that were
+	// last configured before meta.FormatSteps.
+	KindTrackVanished Kind = 56
+
+	KindBranch Kind = 63 // start a new history: | JSON of Branch |
+	KindRetire Kind = 64 // stop or resume the writes to a stream that was never written to: | token uvarint | stop 1 |
+	KindFollow Kind = 65 // record which history a mirror or source copies: | JSON of Follow |
+
+	// KindAdoptLeases takes the next step in recreating the leases of a promoted mirror.
+	KindAdoptLeases Kind = 66
+
+	// KindAuditedPurge is the stream purge of one key of an audited bucket, which any writer of the key may request. If it
+	// removes the key's value, it leaves a purge marker that names the writer. It occurs only inside a KindKeyPurge.
+	//
+	//	| seq uvarint | writer length uvarint | writer | subject |
+	KindAuditedPurge Kind = 68
+
+	// KindTxn is the atomic batch of a bucket. Unlike KindBareBatch, it needs no allow_atomic, understands api.Absent, and
+	// has checks: conditions that store nothing.
+	//
+	//	| size of the checks uv | checks | writes |
+	//
+	// Both parts are built by AppendMember, and either may be empty. A check has the key's subject, and its condition as data.
+	KindTxn Kind = 71
+)
+
+// kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
+// the disk space checks and may affect every read.
+type kindRow struct {
+	name   string
+	format int // the cluster format from which it may be proposed; see meta.Format
+	apply  applyFunc
+
+	// stores also decides whether a retired stream refuses the command. Changing it for a released kind would change how
+	// old logs replay.
+	stores  storing
+	unsized bool // the bytes of the command are not what it stores, so quotas ignore them
+
+	// A command that carries messages sets one of these. Imported messages come from a backup or another stream.
+	messages func(body []byte) ([]publishParts, error)
+	imported func(body []byte) ([]*mirroredParts, error)
+
+	scope     func(set *settings, command []byte, key func([]byte)) (all bool) // see ReadScope.Affects
+	growth    func(s *Stream, command []byte) int64                            // see Stream.Growth
+	auxiliary func(s *Stream, body []byte, cfg *api.StreamConfig) int64        // see Stream.AuxiliaryGrowth
+}
+
+// applyFunc applies the body of a command. A refusal goes into r. An error means corruption, and stops the replica.
+type applyFunc func(a *apply, body []byte, r *Result) error
+
+// storing says whether a command counts as adding messages.
+type storing uint8
+
+const (
+	always         storing = iota
+	never                  // includes the end of a lease, which must work on a full disk and stores a bounded number of markers
+	ifLargeMarkers         // small markers are bounded by the keys that are stored
+)
+
+// kinds is indexed by Kind. It is filled in init, because some of its functions refer to it.
+var kinds [256]kindRow
+
+func init() {
+	kinds = [256]kindRow{
+		KindPublish: {name: "Publish", messages: oneMessage, scope: itsKey,
+			apply: decoded(decodePublish, (*apply).publish)},
+		KindDelete:    {name: "Delete", stores: never, apply: decoded(decodeDelete, (*apply).delete)},
+		KindPurge:     {name: "Purge", stores: never, apply: decoded(decodePurge, (*apply).purge)},
+		KindConfigure: {name: "Configure", stores: never, apply: decoded(decodeConfigure, (*apply).configure)},
+		KindExpire:    {name: "Expire", stores: never, apply: (*apply).applyExpire},
+		KindConsumer: {name: "Consumer", stores: never, scope: settledMessages, auxiliary: consumerGrowth,
+			apply: as(KindConsumer, (*apply).consumerCommand)},
+		KindConsumerGone: {name: "ConsumerGone", stores: never, scope: settledMessages,
+			apply: as(KindConsumerGone, (*apply).consumerCommand)},
+		KindConsumerState: {name: "ConsumerState", stores: never, scope: settledMessages,
+			apply: as(KindConsumerState, (*apply).consumerCommand)},
+		KindCopied: {name: "Copied", imported: copiedMessage, auxiliary: sourceGrowth,
+			apply: decoded(decodeCopied, (*apply).copied)},
+		KindMirrored: {name: "Mirrored", imported: mirroredMessage, auxiliary: mirrorGrowth,
+			apply: decoded(decodeMirrored, (*apply).mirrored)},
+		KindPurgeSome: {name: "PurgeSome", stores: never, apply: decoded(decodePurgeSome, (*apply).purge)},
+		KindCompare:   {name: "Compare", stores: never, scope: noKeys, apply: (*apply).applyCompare},
+		KindRestored:  {name: "Restored", imported: mirroredMessage, apply: decoded(decodeMirrored, (*apply).restored)},
+		KindBatch: {name: "Batch", format: 4, messages: decodeBatch, scope: itsMessages,
+			apply: as(KindBatch, (*apply).batchCommand)},
+		KindScheduled: {name: "Scheduled", format: 5, unsized: true, growth: scheduledGrowth, apply: (*apply).scheduledCommand},
+		KindFast:      {name: "Fast", format: 5, messages: fastMessages, apply: (*apply).applyFast},
+		KindTrial: {name: "Trial", format: 5, unsized: true, messages: oneMessage,
+			apply: decoded(decodePublish, (*apply).applyTrial)},
+		KindMirroredBatch: {name: "MirroredBatch", format: 7, imported: decodeMirroredBatch, auxiliary: mirrorGrowth,
+			apply: (*apply).applyMirroredBatch},
+		KindPurgeAhead:   {name: "PurgeAhead", format: 7, stores: never, apply: decoded(decodePurgeAhead, (*apply).purge)},
+		KindLogTime:      {name: "LogTime", format: 7, stores: never, apply: (*apply).applyLogTime},
+		KindExpireNewest: {name: "ExpireNewest", format: 7, stores: never, apply: (*apply).applyExpireNewest},
+		KindLeasesOn:     {name: "LeasesOn", format: 8, stores: never, apply: as(KindLeasesOn, (*apply).leaseCommand)},
+		KindLeaseGrant: {name: "LeaseGrant", format: 8, stores: never, auxiliary: leaseGrowth,
+			apply: as(KindLeaseGrant, (*apply).leaseCommand)},
+		KindLeaseRevoke: {name: "LeaseRevoke", format: 8, stores: never, apply: as(KindLeaseRevoke, (*apply).leaseCommand)},
+		KindLeaseExpire: {name: "LeaseExpire", format: 8, stores: never, apply: as(KindLeaseExpire, (*apply).leaseCommand)},
+		KindLeaseTakeover: {name: "LeaseTakeover", format: 8, stores: never,
+			apply: as(KindLeaseTakeover, (*apply).leaseCommand)},
+		KindLeaseRenewed: {name: "LeaseRenewed", format: 8, stores: never, scope: noKeys,
+			apply: as(KindLeaseRenewed, (*apply).leaseCommand)},
+		KindSessionBind: {name: "SessionBind", format: 8, stores: never, apply: as(KindSessionBind, (*apply).leaseCommand)},
+		KindDeleteKeys: {name: "DeleteKeys", format: 8, stores: ifLargeMarkers, growth: markerGrowth,
+			apply: (*apply).applyDeleteKeys},
+		KindLeaseRevokeAs: {name: "LeaseRevokeAs", format: 9, stores: ifLargeMarkers, growth: markerGrowth,
+			apply: as(KindLeaseRevokeAs, (*apply).leaseCommand)},
+		KindBareBatch: {name: "BareBatch", format: 10, messages: decodeBatch, scope: itsMessages,
+			apply: as(KindBareBatch, (*apply).batchCommand)},
+		KindCompact:       {name: "Compact", format: 12, stores: never, apply: (*apply).applyCompact},
+		KindKeyPurge:      {name: "KeyPurge", format: 12, stores: never, apply: (*apply).applyKeyPurge},
+		KindExpireSome:    {name: "ExpireSome", format: 12, stores: never, apply: (*apply).expireSome},
+		KindTrackVanished: {name: "TrackVanished", format: 12, stores: never, apply: (*apply).applyTrackVanished},
+		KindBranch:        {name: "Branch", format: 12, stores: never, apply: (*apply).applyBranch},
+		KindRetire:        {name: "Retire", format: 12, stores: never, apply: (*apply).retire},
+		KindFollow:        {name: "Follow", format: 12, stores: never, auxiliary: followGrowth, apply: (*apply).follow},
+		KindAdoptLeases:   {name: "AdoptLeases", format: 12, stores: never, apply: (*apply).applyAdoptLeases},
+		KindAuditedPurge:  {name: "AuditedPurge", format: 12, apply: (*apply).applyAuditedPurge},
+		KindTxn:           {name: "Txn", format: 12, messages: txnWrites, scope: txnKeys, apply: (*apply).applyTxn},
+	}
+}
+
+func (k Kind) String() string {
+	if name := kinds[k].name; name != "" {
+		return name
+	}
+	return strconv.Itoa(int(k))
+}
+
+// Format returns the cluster format that all servers must support before a command of this kind is proposed.
+func (k Kind) Format() int { return kinds[k].format }
+
+// decoded combines a decoder with the function that applies its result.
+func decoded[C any](decode func([]byte) (C, error), run func(*apply, C, *Result) error) applyFunc {
+	return func(a *apply, body []byte, r *Result) error {
+		c, err := decode(body)
+		if err != nil {
+			return err
+		}
+		return run(a, c, r)
+	}
+}
+
+// as binds a function that applies several kinds to one of them.
+func as(kind Kind, run func(*apply, Kind, []byte, *Result) error) applyFunc {
+	return func(a *apply, body []byte, r *Result) error { return run(a, kind, body, r) }
+}
