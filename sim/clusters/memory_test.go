@@ -10,10 +10,12 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // Regression seeds: an in-memory bucket stayed unavailable when the meta group only counted its lost replicas.
 func TestStrandings(t *testing.T) {
+	effort.Long(t)
 	defer func(faults string, n int, d time.Duration) { *only, *servers, *span = faults, n, d }(*only, *servers, *span)
 	*only, *servers, *span = "strandings", 5, time.Minute
 	for _, seed := range []uint64{5000602, 5000603, 5000604} {

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/sim/simnet"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 var (
@@ -58,6 +59,7 @@ var failed = []uint64{
 }
 
 func TestFailedSeeds(t *testing.T) {
+	effort.Long(t)
 	for _, s := range failed {
 		simulate(t, s)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 var (
@@ -147,12 +148,7 @@ func (r *run) cleat(args ...string) { r.must(r.try(args...)) }
 
 func (r *run) await(done func() error) {
 	r.b.Helper()
-	for end := time.Now().Add(patience + 3*r.aging); ; time.Sleep(200 * time.Millisecond) {
-		if err := done(); err == nil || time.Now().After(end) {
-			r.must(err)
-			return
-		}
-	}
+	r.must(wait.Poll(patience+3*r.aging, done))
 }
 
 func (r *run) awaitHealthy() {

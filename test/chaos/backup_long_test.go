@@ -1,4 +1,4 @@
-//go:build backup && linux
+//go:build linux
 
 package chaos
 
@@ -12,11 +12,13 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
 // TestBackupDrill kills every server and several followers, and checks the restores against the client's own clock.
 func TestBackupDrill(t *testing.T) {
+	effort.Long(t)
 	const interval = 2 * time.Second
 	d := newBackupDrill(t)
 	f := d.followCluster(nil, "--interval", interval.String(), "--full-interval=15s")
@@ -49,6 +51,7 @@ func TestBackupDrill(t *testing.T) {
 
 // The log shows the time and the peak memory of each command.
 func TestBackupMillionKeys(t *testing.T) {
+	effort.Long(t)
 	const keys = 1_000_000
 	d := &backupDrill{T: t, home: t.TempDir()}
 	js, at := d.connect(process.New(t, ""))

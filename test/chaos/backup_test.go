@@ -35,6 +35,7 @@ import (
 	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 const (
@@ -64,15 +65,7 @@ func (d *backupDrill) ok(err error) {
 
 func (d *backupDrill) until(what string, try func() error) {
 	d.Helper()
-	for end := time.Now().Add(2 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		err := try()
-		if err == nil {
-			return
-		}
-		if time.Now().After(end) {
-			d.Fatalf("%s: %v", what, err)
-		}
-	}
+	wait.Within(d, 2*time.Minute, what, try)
 }
 
 // findSeaweed returns the SeaweedFS that scripts/deps.sh installs, or else the one on the PATH.

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -34,7 +35,7 @@ func TestChaosKill(t *testing.T) {
 	t.Logf("replay the kills with: go test ./test/chaos -run TestChaosKill -v -cycles %d -clients %d -seed %d", *cycles, *clients, *seed)
 	random := rand.New(rand.NewSource(*seed))
 	server := process.New(t, "")
-	book := newLedger(bucket)
+	book := ledger.New(bucket)
 	createBucket(t, server, bucket, "file", 1)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -61,12 +62,12 @@ func TestChaosKill(t *testing.T) {
 		}
 		up := time.Since(began)
 		slowest = max(slowest, up)
-		known := book.snapshot()
-		stored, err := readStored(t, server, bucket, book.verified+1)
+		known := book.Snapshot()
+		stored, err := readStored(t, server, bucket, book.Verified()+1)
 		if err != nil {
 			t.Fatalf("cycle %d: %v", cycle+1, err)
 		}
-		acked, lost := book.verifyAcked(known, stored)
+		acked, lost := book.CheckNew(known, stored)
 		for _, line := range lost {
 			t.Error(line)
 		}
@@ -85,14 +86,14 @@ func TestChaosKill(t *testing.T) {
 		t.Fatal(err)
 	}
 	read := time.Since(began)
-	problems := book.verifyAll(t, stored)
+	problems := book.Verify(t, stored)
 	verifyGets(t, server, bucket, stored)
 	t.Logf("all %d values read in %s, judged and their last ones got in %s", len(stored), read.Round(time.Millisecond), (time.Since(began) - read).Round(time.Millisecond))
-	total := book.count()
+	total := book.Count()
 	t.Logf("%d kills, %d clients, seed %d: %d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome; slowest start %s",
-		*cycles, *clients, *seed, total[acknowledged], problems, total[refused], total[unknown], slowest.Round(time.Millisecond))
-	if total[acknowledged] < *cycles**clients {
-		t.Errorf("only %d writes were acknowledged: there was no load", total[acknowledged])
+		*cycles, *clients, *seed, total[ledger.Acknowledged], problems, total[ledger.Refused], total[ledger.Unknown], slowest.Round(time.Millisecond))
+	if total[ledger.Acknowledged] < *cycles**clients {
+		t.Errorf("only %d writes were acknowledged: there was no load", total[ledger.Acknowledged])
 	}
 }
 
@@ -117,15 +118,9 @@ func createBucket(t *testing.T, server *process.Server, name, engine string, rep
 	}
 }
 
-// record is one stored value.
-type record struct {
-	revision   uint64
-	key, value string
-}
-
 // readStored reads what is stored in a bucket from a revision on, up to what is stored as the call
 // begins.
-func readStored(t *testing.T, server *process.Server, name string, from uint64) ([]record, error) {
+func readStored(t *testing.T, server *process.Server, name string, from uint64) ([]ledger.Record, error) {
 	t.Helper()
 	nc := server.Connect(t)
 	defer nc.Close()
@@ -142,7 +137,7 @@ func readStored(t *testing.T, server *process.Server, name string, from uint64) 
 		return nil, err
 	}
 	defer sub.Unsubscribe()
-	records := make([]record, 0, info.State.LastSeq-from+1)
+	records := make([]ledger.Record, 0, info.State.LastSeq-from+1)
 	for revision := from - 1; revision < info.State.LastSeq; {
 		msg, err := sub.NextMsg(10 * time.Second)
 		if err != nil {
@@ -153,7 +148,7 @@ func readStored(t *testing.T, server *process.Server, name string, from uint64) 
 			return nil, err
 		}
 		revision = meta.Sequence.Stream
-		records = append(records, record{revision, msg.Subject[len("$KV."+name+"."):], string(msg.Data)})
+		records = append(records, ledger.Record{Revision: revision, Key: msg.Subject[len("$KV."+name+"."):], Value: string(msg.Data)})
 	}
 	return records, nil
 }
@@ -171,7 +166,7 @@ func streamInfo(js nats.JetStreamContext, name string) (*nats.StreamInfo, error)
 }
 
 // verifyGets holds what a get answers against the last stored value of each key.
-func verifyGets(t *testing.T, server *process.Server, name string, stored []record) {
+func verifyGets(t *testing.T, server *process.Server, name string, stored []ledger.Record) {
 	t.Helper()
 	js, err := jetstream.New(server.Connect(t))
 	if err != nil {
@@ -183,16 +178,16 @@ func verifyGets(t *testing.T, server *process.Server, name string, stored []reco
 	if err != nil {
 		t.Fatal(err)
 	}
-	last := map[string]record{}
+	last := map[string]ledger.Record{}
 	for _, r := range stored {
-		last[r.key] = r
+		last[r.Key] = r
 	}
 	for key, want := range last {
 		entry, err := kv.Get(ctx, key)
 		if err != nil {
 			t.Fatalf("get %s: %v", key, err)
 		}
-		if got := (record{entry.Revision(), key, string(entry.Value())}); got != want {
+		if got := (ledger.Record{Revision: entry.Revision(), Key: key, Value: string(entry.Value())}); got != want {
 			t.Errorf("get %s: got %+v, the last stored is %+v", key, got, want)
 		}
 	}

@@ -1,4 +1,4 @@
-//go:build leases && linux
+//go:build linux
 
 package chaos
 
@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -114,7 +115,8 @@ func (f *followers) listed(kv jetstream.KeyValue) {
 
 // TestCutOff isolates each of three servers for 30 s, and then stops all for a minute.
 func TestCutOff(t *testing.T) {
-	servers, network := process.NewNetworkedCluster(t, 3, "")
+	effort.Long(t)
+	servers, network := startNetworked(t, 3, "")
 	f := &followers{t: t, seen: map[string]*atomic.Uint64{}}
 	for i := range servers {
 		order := append(slices.Clone(servers[i:]), servers[:i]...)

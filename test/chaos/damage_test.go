@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -96,6 +97,7 @@ var damages = []struct {
 // stops by itself. Whatever was damaged, the server comes back whole without an operator. What was acknowledged stays,
 // and nobody ever sees anything else.
 func TestChaosDamage(t *testing.T) {
+	effort.Long(t)
 	f := newFleet(t, false)
 	f.writers()
 	slowest := time.Duration(0)
@@ -265,6 +267,7 @@ func (f *fleet) lacking(s *process.Server, name string, missing map[string]strin
 // and starts them again, as often as it is told. The bucket goes on with the third one's state and the logs of all; the
 // others get the state from it, and nothing that was acknowledged is missing.
 func TestChaosTwoStatesLost(t *testing.T) {
+	effort.Long(t)
 	f := newFleet(t, false)
 	f.writers()
 	f.untilCheckpoint()

@@ -1,4 +1,4 @@
-//go:build leases && linux
+//go:build linux
 
 package chaos
 
@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -54,8 +55,9 @@ func memberCommands(t *testing.T) map[string][]string {
 // TestDiscovery registers members with the official clients and their default options. A rolling restart must drop none,
 // and a killed one must disappear within the session TTL and one second.
 func TestDiscovery(t *testing.T) {
+	effort.Long(t)
 	commands := memberCommands(t)
-	f := &fleet{t: t, servers: process.NewCluster(t, 3, "")}
+	f := &fleet{t: t, servers: process.Start(t, process.Options{Servers: 3, Profile: process.Anonymous}).Servers}
 	nc, err := nats.Connect(urlsOf(f.servers), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond))
 	must(t, err)
 	defer nc.Close()

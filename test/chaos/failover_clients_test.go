@@ -1,4 +1,4 @@
-//go:build leases && linux
+//go:build linux
 
 package chaos
 

@@ -1,4 +1,4 @@
-//go:build leases && linux
+//go:build linux
 
 package chaos
 
@@ -18,8 +18,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 var (
@@ -38,6 +40,7 @@ const (
 // TestFailover runs the manual's programs while each server in turn is killed, frozen and cut off, and through a loss
 // of the quorum. All long-running programs are moved to the server that is about to fail.
 func TestFailover(t *testing.T) {
+	effort.Long(t)
 	programs := buildPrograms(t)
 	for _, access := range []string{"list", "haproxy"} {
 		for _, servers := range []int{3, 5} {
@@ -86,7 +89,7 @@ func newSite(t *testing.T, programs string, servers int, balanced bool) *site {
 	if balanced { // The clients must not learn a way around the balancer.
 		config += fmt.Sprintf("client_advertise: %q", front)
 	}
-	s.servers, s.network = process.NewNetworkedCluster(t, servers, config)
+	s.servers, s.network = startNetworked(t, servers, config)
 	var urls []string
 	for _, server := range s.servers {
 		urls = append(urls, server.URL())
@@ -122,12 +125,7 @@ func (s *site) await(what string, done func() bool) {
 }
 
 func eventually(done func() bool) bool {
-	for began := time.Now(); time.Since(began) < 90*time.Second; time.Sleep(200 * time.Millisecond) {
-		if done() {
-			return true
-		}
-	}
-	return false
+	return wait.Poll(90*time.Second, wait.Holds(done)) == nil
 }
 
 func (s *site) failEachServer() {

@@ -1,4 +1,4 @@
-//go:build linux && faults
+//go:build linux
 
 package chaos
 
@@ -11,11 +11,14 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // TestFullVolumeByFileSystem deletes keys while another program keeps the disk full, and takes the server's reserve too.
 // The server must survive, take puts once there is space, and keep all acknowledged values.
 func TestFullVolumeByFileSystem(t *testing.T) {
+	effort.Long(t)
 	for _, name := range []string{"ext4/file", "ext4/rocksdb", "xfs/file", "xfs/rocksdb", "btrfs/file", "btrfs/rocksdb"} {
 		t.Run(name, func(t *testing.T) {
 			fileSystem, engine, _ := strings.Cut(name, "/")

@@ -16,7 +16,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // fleet is a cluster of three servers, and the load on it from clients that stay with one server each.
@@ -26,7 +28,7 @@ type fleet struct {
 
 	replicas int              // of the bucket
 	network  *process.Network // nil unless asked for
-	book     *ledger
+	book     *ledger.Ledger
 	random   *rand.Rand
 
 	stop context.CancelFunc
@@ -58,17 +60,25 @@ func newFleet(t *testing.T, networked bool) *fleet {
 func newFleetWith(t *testing.T, networked bool, replicas int) *fleet {
 	t.Helper()
 	t.Logf("faults are drawn from -seed %d", *seed)
-	f := &fleet{t: t, replicas: replicas, book: newLedger(bucket), random: rand.New(rand.NewSource(*seed)), begun: time.Now()}
-	if networked {
-		f.servers, f.network = process.NewNetworkedCluster(t, len(f.served), "")
-	} else {
-		f.servers = process.NewCluster(t, len(f.served), "")
+	f := &fleet{t: t, replicas: replicas, book: ledger.New(bucket), random: rand.New(rand.NewSource(*seed)), begun: time.Now()}
+	options := process.Options{Profile: process.Anonymous, Networked: networked}
+	if replicas < 3 { // The generated configuration would raise the number.
+		options.Profile = process.Bare
 	}
+	c := process.Start(t, options)
+	f.servers, f.network = c.Servers, c.Network
 	createBucket(t, f.servers[0], bucket, "file", replicas)
 	for i := range f.servers {
 		f.kvs = append(f.kvs, f.pinned(i))
 	}
 	return f
+}
+
+// startNetworked starts n servers with the bucket defaults of "cleat init", on a network that can be cut.
+func startNetworked(t *testing.T, n int, extra string) ([]*process.Server, *process.Network) {
+	t.Helper()
+	c := process.Start(t, process.Options{Servers: n, Profile: process.Anonymous, Networked: true, Extra: extra})
+	return c.Servers, c.Network
 }
 
 // writers puts the servers under load, until the context that it returns is done.
@@ -113,12 +123,12 @@ func (f *fleet) probe(ctx context.Context, w *writer, server int) {
 		<-ticker.C
 		value, key := fmt.Sprintf("%d-%d", w.id, n), fmt.Sprintf("probe.%d", server)
 		began := time.Since(f.begun)
-		f.book.begin(value, write{key: key})
+		f.book.Begin(value, ledger.Write{Key: key})
 		f.load.Go(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
 			defer cancel()
 			revision, err := w.kv.Put(ctx, key, []byte(value))
-			f.book.end(value, judgeError(err), revision)
+			f.book.End(value, ledger.OutcomeOf(err), revision)
 			if err == nil {
 				raise(&f.newest[server], int64(revision))
 				raise(&f.served[server], int64(began))
@@ -159,13 +169,12 @@ func (f *fleet) leader() int {
 // untilLeader waits until somebody leads the bucket of that name.
 func untilLeader(t *testing.T, servers []*process.Server, name string) int {
 	t.Helper()
-	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if i := leaderIn(servers, name); i >= 0 {
-			return i
-		}
-	}
-	t.Fatalf("nobody leads %s", name)
-	return -1
+	var leader int
+	wait.True(t, "a leader of "+name, func() bool {
+		leader = leaderIn(servers, name)
+		return leader >= 0
+	})
+	return leader
 }
 
 func (f *fleet) others(than int) (all []int) {
@@ -200,13 +209,13 @@ func (f *fleet) judgeFrom(revision uint64) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	problems := f.book.verifyAll(f.t, stored)
+	problems := f.book.Verify(f.t, stored)
 	for _, s := range f.servers {
 		verifyGets(f.t, s, bucket, stored)
 	}
-	total := f.book.count()
-	f.t.Logf("%d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", total[acknowledged], problems, total[refused], total[unknown])
-	if total[acknowledged] == 0 {
+	total := f.book.Count()
+	f.t.Logf("%d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", total[ledger.Acknowledged], problems, total[ledger.Refused], total[ledger.Unknown])
+	if total[ledger.Acknowledged] == 0 {
 		f.t.Error("nothing was acknowledged: there was no load")
 	}
 }
@@ -328,12 +337,8 @@ func saysHealthy(s *process.Server, want bool) bool {
 func (f *fleet) untilHealth(server int, want bool, limit time.Duration) time.Duration {
 	f.t.Helper()
 	began := time.Now()
-	for !saysHealthy(f.servers[server], want) {
-		if time.Since(began) > limit {
-			f.t.Errorf("n%d: healthy is not %v after %s", server, want, limit)
-			break
-		}
-		time.Sleep(10 * time.Millisecond)
+	if wait.Poll(limit, wait.Holds(func() bool { return saysHealthy(f.servers[server], want) })) != nil {
+		f.t.Errorf("n%d: healthy is not %v after %s", server, want, limit)
 	}
 	return time.Since(began)
 }

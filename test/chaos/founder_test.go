@@ -1,4 +1,4 @@
-//go:build linux && faults
+//go:build linux
 
 package chaos
 
@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -32,7 +33,7 @@ type founder struct {
 // madeBucket is a bucket as its founder knows it.
 type madeBucket struct {
 	name             string
-	created, deleted outcome
+	created, deleted ledger.Outcome
 	values           map[string]string // acknowledged, by key
 }
 
@@ -66,10 +67,10 @@ func (f *founder) round(n int) {
 	f.do(func(ctx context.Context) (err error) {
 		f.made = append(f.made, b)
 		kv, err = f.js.CreateKeyValue(ctx, cfg)
-		b.created = judgeError(err)
+		b.created = ledger.OutcomeOf(err)
 		return err
 	})
-	for i := 0; i < 3 && b.created == acknowledged; i++ {
+	for i := 0; i < 3 && b.created == ledger.Acknowledged; i++ {
 		key, value := strconv.Itoa(i), fmt.Sprint(n, "-", i)
 		f.do(func(ctx context.Context) error {
 			_, err := kv.Put(ctx, key, []byte(value))
@@ -79,7 +80,7 @@ func (f *founder) round(n int) {
 			return err
 		})
 	}
-	if b.created == acknowledged {
+	if b.created == ledger.Acknowledged {
 		f.created++
 	}
 	if n < keptBuckets {
@@ -88,8 +89,8 @@ func (f *founder) round(n int) {
 	old := f.made[n-keptBuckets]
 	f.do(func(ctx context.Context) error {
 		err := f.js.DeleteKeyValue(ctx, old.name)
-		if old.deleted = judgeError(err); errors.Is(err, jetstream.ErrBucketNotFound) {
-			old.deleted = refused // Its creation did not happen.
+		if old.deleted = ledger.OutcomeOf(err); errors.Is(err, jetstream.ErrBucketNotFound) {
+			old.deleted = ledger.Refused // Its creation did not happen.
 		}
 		if err == nil {
 			f.deleted++
@@ -119,13 +120,13 @@ func (f *founder) verify() (problems []string) {
 }
 
 func (f *founder) check(b *madeBucket) string {
-	if b.created != acknowledged || b.deleted == unknown {
+	if b.created != ledger.Acknowledged || b.deleted == ledger.Unknown {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	kv, err := f.js.KeyValue(ctx, b.name)
-	if b.deleted == acknowledged {
+	if b.deleted == ledger.Acknowledged {
 		if !errors.Is(err, jetstream.ErrBucketNotFound) {
 			return fmt.Sprintf("BACK: bucket %s was deleted, looking it up gives: %v", b.name, err)
 		}

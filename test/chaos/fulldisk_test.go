@@ -1,4 +1,4 @@
-//go:build linux && faults
+//go:build linux
 
 package chaos
 
@@ -18,6 +18,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -28,8 +30,9 @@ var spinners = flag.Int("spinners", max(1, runtime.NumCPU()/2), "how many proces
 // TestChaosFullDisk lets another program fill and free the disk of the leader or of a follower, under load and CPU
 // contention. The other servers must keep taking writes with bounded logs, no process may end, and nothing may be lost.
 func TestChaosFullDisk(t *testing.T) {
+	effort.Long(t)
 	t.Logf("faults are drawn from -seed %d", *seed)
-	f := &fleet{t: t, replicas: 3, book: newLedger(bucket), random: rand.New(rand.NewSource(*seed)), begun: time.Now()}
+	f := &fleet{t: t, replicas: 3, book: ledger.New(bucket), random: rand.New(rand.NewSource(*seed)), begun: time.Now()}
 	disks := []string{smallDisk(t), smallDisk(t), smallDisk(t)}
 	f.servers = process.NewWrittenCluster(t, len(disks), func(i int, s *process.Server, routes []string) string {
 		return fmt.Sprintf("server_name: n%d\nlisten: %q\nhttp: %q\njetstream { store_dir: %q }\ncluster { name: C, listen: %q, routes: [\"nats://%s\"] }\n",

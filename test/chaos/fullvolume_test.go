@@ -1,4 +1,4 @@
-//go:build linux && faults
+//go:build linux
 
 package chaos
 
@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 var fillings = flag.Int("fillings", 10, "how many times a volume is filled")
@@ -23,6 +25,7 @@ var fillings = flag.Int("fillings", 10, "how many times a volume is filled")
 // a file of somebody else. When it is full puts are refused and gets are not; when it is not any more puts are taken again, and everything
 // acknowledged is there, also after a restart.
 func TestFullVolume(t *testing.T) {
+	effort.Long(t)
 	for _, engine := range []string{"file", "rocksdb"} {
 		t.Run(engine, func(t *testing.T) {
 			dir := t.TempDir()

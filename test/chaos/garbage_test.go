@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -44,6 +46,7 @@ func (f *fleet) garbleTail(server int) {
 // a replica of the bucket. Nobody can lead it any more; what the other one has is all that was acknowledged, so the steps of
 // docs/recovery.md bring the bucket back with that, and with two replicas.
 func TestChaosGarbageTail(t *testing.T) {
+	effort.Long(t)
 	f := newFleetWith(t, false, 2)
 	f.writers()
 	f.untilUsed()
@@ -126,6 +129,7 @@ func healthz(s *process.Server) (status int, body string, err error) {
 // TestChaosGarbageTails does that to the logs of two servers of three, that of the meta group's as well. What they held at the
 // end may have been acknowledged by the two alone, and nothing can tell: nobody serves, and all say why.
 func TestChaosGarbageTails(t *testing.T) {
+	effort.Long(t)
 	f := newFleet(t, false)
 	f.writers()
 	f.untilUsed()
@@ -201,10 +205,10 @@ func (f *fleet) judgeStored() {
 	f.load.Wait()
 	stored, err := readStored(f.t, f.servers[0], bucket, 1)
 	f.must(err)
-	problems := f.book.verifyAll(f.t, stored)
+	problems := f.book.Verify(f.t, stored)
 	for _, s := range f.servers {
 		verifyGets(f.t, s, bucket, stored)
 	}
-	total := f.book.count()
-	f.t.Logf("%d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", total[acknowledged], problems, total[refused], total[unknown])
+	total := f.book.Count()
+	f.t.Logf("%d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", total[ledger.Acknowledged], problems, total[ledger.Refused], total[ledger.Unknown])
 }

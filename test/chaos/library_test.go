@@ -1,4 +1,4 @@
-//go:build leases && linux
+//go:build linux
 
 package chaos
 
@@ -23,6 +23,7 @@ import (
 
 	"github.com/cleatkv/cleat/cleatkv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -159,6 +160,7 @@ func (c *teller) awaitCount(t *testing.T, n int64) int64 {
 // Every view must balance at all times, every client must continue during the fault, and no transfer may be lost or
 // applied twice.
 func TestTransfers(t *testing.T) {
+	effort.Long(t)
 	for _, n := range []int{3, 5} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			servers, network := process.NewNetworkedCluster(t, n, "")

@@ -15,9 +15,10 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
-	"github.com/cleatkv/cleat/test/process"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/process"
 )
 
 var (
@@ -212,7 +213,7 @@ type linear struct {
 func newLinear(t *testing.T, servers int, config jetstream.KeyValueConfig) *linear {
 	t.Helper()
 	l := &linear{begun: time.Now()}
-	l.servers, l.network = process.NewNetworkedCluster(t, servers, "")
+	l.servers, l.network = startNetworked(t, servers, "")
 	config.Bucket, config.Replicas = bucket, servers
 	if *reads != "index" { // The server rejects an unknown mode.
 		metadata := map[string]string{"cleat.reads": *reads}

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -92,6 +94,7 @@ const (
 // connected to a majority goes on, in time and without electing for ever; all do when links are good again; and no read is
 // stale.
 func TestChaosLinks(t *testing.T) {
+	effort.Long(t)
 	f := newFleet(t, true)
 	reads := f.read(f.writers())
 	var during, after []time.Duration
@@ -99,7 +102,7 @@ func TestChaosLinks(t *testing.T) {
 		bad := badLinks[n%len(badLinks)]
 		f.calm()
 		lead := f.leader()
-		term, before := f.term(), f.book.count()[acknowledged]
+		term, before := f.term(), f.book.Count()[ledger.Acknowledged]
 		began := time.Now()
 		going := bad.spoil(f, lead)
 		at := time.Now()
@@ -114,7 +117,7 @@ func TestChaosLinks(t *testing.T) {
 		if len(going) > 0 { // Nor for a moment only.
 			f.resumed(time.Now(), resumeMax, going...)
 		}
-		line += fmt.Sprintf(" %.0f writes/s;", float64(f.book.count()[acknowledged]-before)/time.Since(began).Seconds())
+		line += fmt.Sprintf(" %.0f writes/s;", float64(f.book.Count()[ledger.Acknowledged]-before)/time.Since(began).Seconds())
 		f.network.Heal()
 		healed := time.Now()
 		d := f.resumed(healed, 2*resumeMax, f.all()...)

@@ -1,4 +1,4 @@
-//go:build leases && linux
+//go:build linux
 
 package chaos
 
@@ -19,6 +19,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -84,6 +85,7 @@ func signalAll(pids []int, sig syscall.Signal) {
 // and leaders are killed. Two critical sections may overlap only if the older token is refused, and never if no
 // holder is paused.
 func TestLocks(t *testing.T) {
+	effort.Long(t)
 	command, err := process.Command()
 	must(t, err)
 	f := &fleet{t: t, servers: process.NewCluster(t, 3, "")}

@@ -1,4 +1,4 @@
-//go:build markers && linux
+//go:build linux
 
 package chaos
 
@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -25,6 +26,7 @@ var (
 // TestMarkersStayLevel creates and deletes unique keys in a bucket with cleat.compact_after. The first quarter of the run
 // is the warm-up. The last quarter must need no more memory, disk space or time for a listing than the second.
 func TestMarkersStayLevel(t *testing.T) {
+	effort.Long(t)
 	const liveKeys, samples = 100, 120
 	for _, engine := range []string{"file", "rocksdb"} {
 		t.Run(engine, func(t *testing.T) {

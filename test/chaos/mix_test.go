@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -41,6 +42,7 @@ const (
 // whole bucket; nothing refused may show up; and what watchers see must be that order, too. A short run takes one
 // engine.
 func TestLinearizableMix(t *testing.T) {
+	effort.Long(t)
 	engines := []string{"file", "rocksdb", "memory"}
 	if *kills < len(engines)*2 {
 		engines = engines[*seed%3:][:1]

@@ -59,13 +59,13 @@ func TestOrderOfPipelinedWrites(t *testing.T) {
 	}
 	last, wrong := map[string]int{}, 0
 	for _, r := range stored {
-		n, _ := strconv.Atoi(r.value)
-		if n <= last[r.key] {
+		n, _ := strconv.Atoi(r.Value)
+		if n <= last[r.Key] {
 			if wrong++; wrong <= 10 {
-				t.Errorf("%s: %d is stored behind %d, which was sent later", r.key, n, last[r.key])
+				t.Errorf("%s: %d is stored behind %d, which was sent later", r.Key, n, last[r.Key])
 			}
 		}
-		last[r.key] = max(last[r.key], n)
+		last[r.Key] = max(last[r.Key], n)
 	}
 	t.Logf("%d sent, %d answered, %d stored, %d too late; the lead was handed over %d times", sent.Load(), answered.Load(), len(stored), wrong, moved)
 	if moved == 0 {

@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 )
 
 // verdict is what a client was told of one write.
@@ -31,6 +34,7 @@ func (v verdict) String() string {
 // each other receive different values for one key. Exactly one outcome survives, on all servers, and a
 // value that was acknowledged is never the one that loses.
 func TestIsolatedServersOneOutcome(t *testing.T) {
+	effort.Long(t)
 	f := newFleet(t, true)
 	create := func(ctx context.Context, kv jetstream.KeyValue, key, value string) (uint64, error) {
 		return kv.Create(ctx, key, []byte(value))
@@ -157,13 +161,13 @@ func (f *fleet) oneOutcome(t *testing.T, key string, told []verdict, exclusive b
 			t.Errorf("n%d has %s, n0 %s", i, now, first)
 		}
 	}
-	var of []record
+	var of []ledger.Record
 	stored, err := readStored(t, f.servers[0], bucket, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, r := range stored {
-		if r.key == key {
+		if r.Key == key {
 			of = append(of, r)
 		}
 	}
@@ -171,17 +175,17 @@ func (f *fleet) oneOutcome(t *testing.T, key string, told []verdict, exclusive b
 		t.Errorf("two servers created one key: %+v", of)
 	}
 	for _, v := range told {
-		stored := slices.Contains(of, record{v.revision, key, v.value})
-		switch judgeError(v.err) {
-		case acknowledged:
+		stored := slices.Contains(of, ledger.Record{Revision: v.revision, Key: key, Value: v.value})
+		switch ledger.OutcomeOf(v.err) {
+		case ledger.Acknowledged:
 			if !stored {
 				t.Errorf("%s was acknowledged as revision %d, and lost: %+v", v.value, v.revision, of)
 			}
-			if exclusive && (len(of) != 1 || of[0].value != v.value) {
+			if exclusive && (len(of) != 1 || of[0].Value != v.value) {
 				t.Errorf("%s was acknowledged, but the outcome is %+v", v.value, of)
 			}
-		case refused:
-			if slices.ContainsFunc(of, func(r record) bool { return r.value == v.value }) {
+		case ledger.Refused:
+			if slices.ContainsFunc(of, func(r ledger.Record) bool { return r.Value == v.value }) {
 				t.Errorf("%s was refused, and is stored: %+v", v.value, of)
 			}
 		}

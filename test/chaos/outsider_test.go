@@ -11,6 +11,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -37,7 +39,7 @@ type outsiders struct {
 type outsiderBucket struct {
 	name, engine string
 	replicas     int
-	book         *ledger
+	book         *ledger.Ledger
 	members      []int // leader first
 	forgot       bool  // what was acknowledged, as it may in memory
 }
@@ -127,11 +129,11 @@ func newOutsiders(t *testing.T, engines ...string) *outsiders {
 	t.Logf("faults are drawn from -seed %d", *seed)
 	o := &outsiders{t: t, down: make(map[int]bool), random: rand.New(rand.NewSource(*seed))}
 	o.servers, o.network = process.NewNetworkedCluster(t, 5, "")
-	var books []*ledger
+	var books []*ledger.Ledger
 	for _, engine := range engines {
 		for _, replicas := range []int{3, 1} {
 			b := outsiderBucket{name: fmt.Sprintf("%s-r%d", engine, replicas), engine: engine, replicas: replicas}
-			b.book = newLedger(b.name)
+			b.book = ledger.New(b.name)
 			createBucket(t, o.servers[0], b.name, engine, replicas)
 			o.buckets, books = append(o.buckets, b), append(books, b.book)
 		}
@@ -286,6 +288,7 @@ func told(took [kinds]time.Duration) string {
 //
 // A short run takes one engine and two faults, and does not wait for watchers, whose clients may notice late.
 func TestChaosOutsiders(t *testing.T) {
+	effort.Long(t)
 	engines, faults, last := []string{"file", "rocksdb", "memory"}, *kills, 14*time.Second
 	if brief := *kills <= 3; brief {
 		engines, faults, last = engines[*seed%3:][:1], 2, 0
@@ -323,10 +326,10 @@ func (o *outsiders) judge() {
 		if err != nil {
 			o.t.Fatal(err)
 		}
-		problems := b.book.verifyAll(o.t, stored)
-		total := b.book.count()
-		o.t.Logf("%s: %d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", b.name, total[acknowledged], problems, total[refused], total[unknown])
-		if total[acknowledged] == 0 {
+		problems := b.book.Verify(o.t, stored)
+		total := b.book.Count()
+		o.t.Logf("%s: %d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", b.name, total[ledger.Acknowledged], problems, total[ledger.Refused], total[ledger.Unknown])
+		if total[ledger.Acknowledged] == 0 {
 			o.t.Errorf("%s: nothing was acknowledged", b.name)
 		}
 	}

@@ -10,6 +10,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 )
 
 // partition is one way to part three servers.
@@ -85,7 +88,7 @@ func TestChaosPartition(t *testing.T) {
 	f.untilUsed()
 	all := newProgress(t, f.servers, f.book)
 	var during, after []time.Duration
-	for n := range *kills {
+	for n := range effort.Pick(1, *kills) {
 		p := partitions[n%len(partitions)]
 		f.calm()
 		lead := f.leader()
@@ -138,9 +141,9 @@ func (f *fleet) refuses(server int) {
 	defer cancel()
 	kv := f.kvs[server]
 	value := fmt.Sprint("alone-", time.Since(f.begun))
-	f.book.begin(value, write{key: "alone"})
+	f.book.Begin(value, ledger.Write{Key: "alone"})
 	revision, err := kv.Put(ctx, "alone", []byte(value))
-	f.book.end(value, judgeError(err), revision)
+	f.book.End(value, ledger.OutcomeOf(err), revision)
 	if !isUnavailable(err) {
 		f.t.Errorf("a put without a majority: %v", err)
 	}

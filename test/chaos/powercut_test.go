@@ -1,4 +1,4 @@
-//go:build linux && faults
+//go:build linux
 
 package chaos
 
@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -28,12 +30,13 @@ var lyingSyncs = []string{"-e", "trace=fsync,fdatasync,sync_file_range,msync", "
 // TestPowerCut cuts the power under load again and again: everything acknowledged has to be there, in
 // buckets of both engines on disk, and so have buckets that were created meanwhile.
 func TestPowerCut(t *testing.T) {
-	t.Logf("replay the cuts with: go test -tags faults ./test/chaos -run 'TestPowerCut$' -v -cuts %d -clients %d -seed %d", *cuts, *clients, *seed)
+	effort.Long(t)
+	t.Logf("replay the cuts with: go test ./test/chaos -run 'TestPowerCut$' -v -cuts %d -clients %d -seed %d", *cuts, *clients, *seed)
 	random := rand.New(rand.NewSource(*seed))
 	dir := t.TempDir()
 	disk := newVolume(t, filepath.Join(dir, "data"))
 	server := openServer(t, dir, nil)
-	books := []*ledger{newLedger("file"), newLedger("rocksdb")}
+	books := []*ledger.Ledger{ledger.New("file"), ledger.New("rocksdb")}
 	stop := startLoad(t, server, books)
 	made := newFounder(t, server)
 	stopFounder := made.start()
@@ -73,35 +76,36 @@ func TestPowerCut(t *testing.T) {
 	stop()
 	stopFounder()
 
-	total := map[outcome]int{}
+	total := map[ledger.Outcome]int{}
 	for _, book := range books {
-		stored, err := readStored(t, server, book.bucket, 1)
+		stored, err := readStored(t, server, book.Bucket, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		book.verifyAll(t, stored)
-		verifyGets(t, server, book.bucket, stored)
-		for o, n := range book.count() {
+		book.Verify(t, stored)
+		verifyGets(t, server, book.Bucket, stored)
+		for o, n := range book.Count() {
 			total[o] += n
 		}
 	}
 	t.Logf("%d power cuts in %s, %d clients, seed %d: %d writes acknowledged, %d refused, %d of unknown outcome; %s; slowest start %s",
-		*cuts, time.Since(began).Round(time.Second), *clients, *seed, total[acknowledged], total[refused], total[unknown], made, slowest.Round(time.Millisecond))
-	if total[acknowledged] < *cuts**clients {
-		t.Errorf("only %d writes were acknowledged: there was no load", total[acknowledged])
+		*cuts, time.Since(began).Round(time.Second), *clients, *seed, total[ledger.Acknowledged], total[ledger.Refused], total[ledger.Unknown], made, slowest.Round(time.Millisecond))
+	if total[ledger.Acknowledged] < *cuts**clients {
+		t.Errorf("only %d writes were acknowledged: there was no load", total[ledger.Acknowledged])
 	}
 }
 
 // TestPowerCutLosesWithoutSync shows that TestPowerCut can fail: a server whose syncs do nothing
 // loses what it acknowledged.
 func TestPowerCutLosesWithoutSync(t *testing.T) {
+	effort.Long(t)
 	plainSyncs(t)
 	var acked, lost int
 	for range 3 {
 		dir := t.TempDir()
 		disk := newVolume(t, filepath.Join(dir, "data"))
 		server := openServer(t, dir, nil)
-		books := []*ledger{newLedger("file"), newLedger("rocksdb")}
+		books := []*ledger.Ledger{ledger.New("file"), ledger.New("rocksdb")}
 		createBucket(t, server, "file", "file", 1)
 		createBucket(t, server, "rocksdb", "rocksdb", 1)
 		server.Kill()
@@ -148,16 +152,16 @@ func openServer(t *testing.T, dir string, command []string) *process.Server {
 }
 
 // startLoad creates a bucket for each ledger, on the engine of that name, and writes to it.
-func startLoad(t *testing.T, server *process.Server, books []*ledger) (stop func()) {
+func startLoad(t *testing.T, server *process.Server, books []*ledger.Ledger) (stop func()) {
 	t.Helper()
 	for _, book := range books {
-		createBucket(t, server, book.bucket, book.bucket, 1)
+		createBucket(t, server, book.Bucket, book.Bucket, 1)
 	}
 	return writeTo(t, server, books)
 }
 
 // writeTo divides the clients among the ledgers and lets them write until stop is called.
-func writeTo(t *testing.T, server *process.Server, books []*ledger) (stop func()) {
+func writeTo(t *testing.T, server *process.Server, books []*ledger.Ledger) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	var load sync.WaitGroup
@@ -172,12 +176,12 @@ func writeTo(t *testing.T, server *process.Server, books []*ledger) (stop func()
 
 // verifyBook looks for what was acknowledged since the last time. A bucket that cannot be read has
 // lost everything.
-func verifyBook(t *testing.T, server *process.Server, book *ledger) (acked int, lost []string) {
+func verifyBook(t *testing.T, server *process.Server, book *ledger.Ledger) (acked int, lost []string) {
 	t.Helper()
-	known := book.snapshot()
-	stored, err := readStored(t, server, book.bucket, book.verified+1)
+	known := book.Snapshot()
+	stored, err := readStored(t, server, book.Bucket, book.Verified()+1)
 	if err != nil {
-		return book.count()[acknowledged], []string{err.Error()}
+		return book.Count()[ledger.Acknowledged], []string{err.Error()}
 	}
-	return book.verifyAcked(known, stored)
+	return book.CheckNew(known, stored)
 }

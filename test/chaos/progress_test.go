@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -35,7 +36,7 @@ type line struct {
 	server int
 	bucket string
 	kv     jetstream.KeyValue
-	book   *ledger // of the bucket
+	book   *ledger.Ledger // of the bucket
 	begun  time.Time
 
 	// newest is, by kind, when the newest operation was begun that succeeded, since begun. Of a watch it is when the
@@ -70,18 +71,18 @@ type span struct {
 const progressEvery = 100 * time.Millisecond
 
 // newProgress begins to do so at every server, in all the buckets whose books are given.
-func newProgress(t *testing.T, servers []*process.Server, books ...*ledger) *progress {
+func newProgress(t *testing.T, servers []*process.Server, books ...*ledger.Ledger) *progress {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &progress{t: t, begun: time.Now(), upTo: kinds, stop: cancel}
 	for i, s := range servers {
 		js := newSession(t, s).js
 		for _, book := range books {
-			kv, err := js.KeyValue(ctx, book.bucket)
+			kv, err := js.KeyValue(ctx, book.Bucket)
 			if err != nil {
 				t.Fatal(err)
 			}
-			l := &line{server: i, bucket: book.bucket, kv: kv, book: book, begun: p.begun}
+			l := &line{server: i, bucket: book.Bucket, kv: kv, book: book, begun: p.begun}
 			p.lines = append(p.lines, l)
 			p.load.Go(func() { l.every(ctx, &p.load, l.write) })
 			p.load.Go(func() { l.every(ctx, &p.load, l.read) })
@@ -112,11 +113,11 @@ func (l *line) key() string { return fmt.Sprintf("progress.%d", l.server) }
 func (l *line) write(n int) error {
 	began := time.Since(l.begun)
 	value := fmt.Sprintf("%s-%d-%d", l.key(), n, began)
-	l.book.begin(value, write{key: l.key()})
+	l.book.Begin(value, ledger.Write{Key: l.key()})
 	ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
 	defer cancel()
 	revision, err := l.kv.Put(ctx, l.key(), []byte(value))
-	l.book.end(value, judgeError(err), revision)
+	l.book.End(value, ledger.OutcomeOf(err), revision)
 	l.note(writing, began, err)
 	return err
 }

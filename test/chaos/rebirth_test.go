@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -17,9 +18,10 @@ import (
 // and some are away meanwhile. From the moment on at which a bucket was created nobody may see
 // a value, a revision or a watcher's message of the one before.
 func TestChaosRebirth(t *testing.T) {
+	effort.Long(t)
 	t.Logf("faults are drawn from -seed %d", *seed)
 	random := rand.New(rand.NewSource(*seed))
-	servers := process.NewCluster(t, 4, "") // Three of which a bucket can be created on while one is away.
+	servers := process.Start(t, process.Options{Servers: 4, Profile: process.Anonymous}).Servers // Three of which a bucket can be created on while one is away.
 	var sessions []*session
 	for _, s := range servers {
 		sessions = append(sessions, newSession(t, s))

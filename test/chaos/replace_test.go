@@ -15,6 +15,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
 )
@@ -28,6 +30,7 @@ var (
 // It continues as soon as the new server's /healthz succeeds, and checks nothing else. The running servers keep their
 // outdated routes.
 func TestChaosRollingReplacement(t *testing.T) {
+	effort.Long(t)
 	var routes []string
 	configure := func(i int, s *process.Server) string {
 		return fmt.Sprintf("server_name: n%d\nlisten: %q\nhttp: %q\njetstream { store_dir: %q }\ncluster { name: C, listen: %q, routes: [\"nats://%s\"] }\n",
@@ -37,13 +40,13 @@ func TestChaosRollingReplacement(t *testing.T) {
 		routes = first
 		return configure(i, s)
 	})
-	books := make([]*ledger, *bucketCount)
+	books := make([]*ledger.Ledger, *bucketCount)
 	for _, s := range servers {
 		awaitHealthz(t, s)
 	}
 	for i := range books {
-		books[i] = newLedger(fmt.Sprint("b", i))
-		createBucket(t, servers[i%3], books[i].bucket, "file", 3)
+		books[i] = ledger.New(fmt.Sprint("b", i))
+		createBucket(t, servers[i%3], books[i].Bucket, "file", 3)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var load sync.WaitGroup
@@ -82,14 +85,14 @@ func TestChaosRollingReplacement(t *testing.T) {
 
 	acked, wrong := 0, 0
 	for i, book := range books {
-		stored, err := readStored(t, servers[i%3], book.bucket, 1)
+		stored, err := readStored(t, servers[i%3], book.Bucket, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		wrong += book.verifyAll(t, stored)
-		n := book.count()[acknowledged]
+		wrong += book.Verify(t, stored)
+		n := book.Count()[ledger.Acknowledged]
 		if acked += n; n == 0 {
-			t.Errorf("no write to %s was acknowledged: there was no load", book.bucket)
+			t.Errorf("no write to %s was acknowledged: there was no load", book.Bucket)
 		}
 	}
 	t.Logf("%d replacements, %d buckets: %d writes acknowledged, %d lost or wrong; slowest replacement %s",
@@ -97,20 +100,20 @@ func TestChaosRollingReplacement(t *testing.T) {
 }
 
 // writeEverywhere writes to all buckets in turn until ctx is done.
-func writeEverywhere(ctx context.Context, s *session, books []*ledger, id int) {
+func writeEverywhere(ctx context.Context, s *session, books []*ledger.Ledger, id int) {
 	for n := id * len(books) / 6; ctx.Err() == nil; n++ {
 		book, key, value := books[n%len(books)], fmt.Sprint("own.", id), fmt.Sprintf("%d-%d", id, n)
-		book.begin(value, write{key: key})
+		book.Begin(value, ledger.Write{Key: key})
 		op, cancel := s.operation()
 		var revision uint64
-		ack, err := s.js.Publish(op, "$KV."+book.bucket+"."+key, []byte(value), jetstream.WithRetryAttempts(0))
+		ack, err := s.js.Publish(op, "$KV."+book.Bucket+"."+key, []byte(value), jetstream.WithRetryAttempts(0))
 		cancel()
 		if err == nil {
 			revision = ack.Sequence
 		} else {
 			time.Sleep(10 * time.Millisecond)
 		}
-		book.end(value, judgeError(err), revision)
+		book.End(value, ledger.OutcomeOf(err), revision)
 	}
 }
 

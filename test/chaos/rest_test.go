@@ -13,6 +13,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // restFaults take a server away. What each returns brings it back.
@@ -53,6 +55,7 @@ const restBuckets = 18
 // TestChaosRest takes servers away whose groups rest: nobody hears of their death by a heartbeat that does
 // not come. Every bucket must take a write soon, and show it at the server that is back.
 func TestChaosRest(t *testing.T) {
+	effort.Long(t)
 	f := newFleet(t, true)
 	var kvs [3][restBuckets]jetstream.KeyValue
 	for i, s := range f.servers {

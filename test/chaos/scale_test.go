@@ -12,17 +12,20 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
 // TestChaosScale changes how many replicas a bucket has, and lets servers go and come, under load, and kills
 // a server on the way each time. Nothing acknowledged may be lost, whoever holds it in the end.
 func TestChaosScale(t *testing.T) {
+	effort.Long(t)
 	t.Logf("faults are drawn from -seed %d", *seed)
 	random := rand.New(rand.NewSource(*seed))
 	f := field{}
 	f.servers, f.network = process.NewNetworkedCluster(t, 5, "")
-	book := newLedger(bucket)
+	book := ledger.New(bucket)
 	createBucket(t, f.servers[0], bucket, []string{"file", "rocksdb"}[random.Intn(2)], 1)
 	ctx, cancel := context.WithCancel(context.Background())
 	var load sync.WaitGroup
@@ -58,12 +61,12 @@ func TestChaosScale(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	problems := book.verifyAll(t, stored)
+	problems := book.Verify(t, stored)
 	for _, s := range f.servers {
 		verifyGets(t, s, bucket, stored)
 	}
-	total := book.count()
-	t.Logf("%d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", total[acknowledged], problems, total[refused], total[unknown])
+	total := book.Count()
+	t.Logf("%d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", total[ledger.Acknowledged], problems, total[ledger.Refused], total[ledger.Unknown])
 }
 
 // steps are numbers of replicas to change to, each from the one before.

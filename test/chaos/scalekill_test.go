@@ -12,6 +12,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -23,7 +25,7 @@ const answersMax = 20 * time.Second
 // scaledBucket is one whose number of replicas changes, and what its clients know of it.
 type scaledBucket struct {
 	name string
-	book *ledger
+	book *ledger.Ledger
 	kvs  []jetstream.KeyValue // one of each server
 	puts int
 }
@@ -33,6 +35,7 @@ type scaledBucket struct {
 // again it must not take itself for what it was before the change: every bucket answers at every server, and what one
 // server acknowledges all others have.
 func TestChaosScaleThenKill(t *testing.T) {
+	effort.Long(t)
 	t.Logf("faults are drawn from -seed %d", *seed)
 	random := rand.New(rand.NewSource(*seed))
 	f := field{}
@@ -78,12 +81,12 @@ func TestChaosScaleThenKill(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		problems := b.book.verifyAll(t, stored)
+		problems := b.book.Verify(t, stored)
 		for _, s := range f.servers {
 			verifyGets(t, s, b.name, stored)
 		}
-		total := b.book.count()
-		t.Logf("%s: %d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", b.name, total[acknowledged], problems, total[refused], total[unknown])
+		total := b.book.Count()
+		t.Logf("%s: %d writes acknowledged, %d lost or wrong; %d refused, %d of unknown outcome", b.name, total[ledger.Acknowledged], problems, total[ledger.Refused], total[ledger.Unknown])
 	}
 }
 
@@ -91,7 +94,7 @@ func TestChaosScaleThenKill(t *testing.T) {
 func (f *field) scaledBucket(t *testing.T, name string) *scaledBucket {
 	t.Helper()
 	createBucket(t, f.servers[0], name, "file", 1)
-	b := &scaledBucket{name: name, book: newLedger(name)}
+	b := &scaledBucket{name: name, book: ledger.New(name)}
 	for _, s := range f.servers {
 		kv, err := newSession(t, s).js.KeyValue(context.Background(), name)
 		if err != nil {
@@ -136,11 +139,11 @@ func (b *scaledBucket) put(t *testing.T, server int, end time.Time) (key string,
 	for {
 		b.puts++
 		key = fmt.Sprintf("agreed.%d", b.puts)
-		b.book.begin(key, write{key: key})
+		b.book.Begin(key, ledger.Write{Key: key})
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		revision, err := b.kvs[server].Put(ctx, key, []byte(key))
 		cancel()
-		b.book.end(key, judgeError(err), revision)
+		b.book.End(key, ledger.OutcomeOf(err), revision)
 		if err == nil {
 			return key, revision
 		}

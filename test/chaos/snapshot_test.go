@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 var stateMiB = flag.Int("mib", 20, "size of the state that a server is sent which was away for long")
@@ -26,6 +28,7 @@ var sentState = regexp.MustCompile(`Sent snapshot account=\S+ stream=KV_\S+ serv
 // is sent the whole state then, and the connections break on the way, twice, while clients write: what
 // had arrived is not sent again, and one state is enough.
 func TestChaosSnapshotResume(t *testing.T) {
+	effort.Long(t)
 	f := newFleet(t, true)
 	f.servers[2].Kill()
 	var last uint64

@@ -1,4 +1,4 @@
-//go:build linux && faults
+//go:build linux
 
 package chaos
 
@@ -20,6 +20,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -52,6 +54,7 @@ const (
 // TestChaosStall makes the disks of servers slow, or has them stand still. Nobody but who has that disk may be slow
 // for long, reads are right everywhere, health tells which disk it is, and what was acknowledged stays.
 func TestChaosStall(t *testing.T) {
+	effort.Long(t)
 	plainSyncs(t)
 	f := newFleet(t, false)
 	reads := f.read(f.writers())
@@ -84,7 +87,7 @@ func (f *fleet) stall(reads *readers, s stall, victim int) time.Duration {
 	t := f.t
 	t.Helper()
 	heal := slowDisk(t, f.servers[victim], s.delay)
-	at, before := time.Now(), f.book.count()[acknowledged]
+	at, before := time.Now(), f.book.Count()[ledger.Acknowledged]
 	others := f.resumed(at, resumeMax, f.others(victim)...)
 	pause := max(others, f.resumed(at, resumeMax, victim))
 	read := reads.resumed(at, resumeMax, f.all()...)
@@ -101,7 +104,7 @@ func (f *fleet) stall(reads *readers, s stall, victim int) time.Duration {
 	// Nor may that have been for a moment only.
 	f.resumed(time.Now(), resumeMax, f.all()...)
 	reads.resumed(time.Now(), resumeMax, f.all()...)
-	line += fmt.Sprintf(", %.0f writes/s", float64(f.book.count()[acknowledged]-before)/time.Since(at).Seconds())
+	line += fmt.Sprintf(", %.0f writes/s", float64(f.book.Count()[ledger.Acknowledged]-before)/time.Since(at).Seconds())
 	_, most := process.RSS(f.servers[victim].Pid())
 	if s.kill {
 		killStalled(t, f.servers[victim], heal)
@@ -137,8 +140,9 @@ func (f *fleet) standStill(reads *readers, s stall, victim int) {
 // TestChaosStallMeta lets the disk of the meta group's leader stand still: buckets can be created at the others
 // within a few seconds, and are known to all in the end.
 func TestChaosStallMeta(t *testing.T) {
+	effort.Long(t)
 	plainSyncs(t)
-	servers := process.NewCluster(t, 3, "")
+	servers := process.Start(t, process.Options{Servers: 3, Profile: process.Anonymous}).Servers
 	createBucket(t, servers[0], bucket, "file", 3)
 	lead := metaLeader(t, servers)
 	heal := slowDisk(t, servers[lead], time.Hour)

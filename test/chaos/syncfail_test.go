@@ -1,4 +1,4 @@
-//go:build linux && faults
+//go:build linux
 
 package chaos
 
@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/sys/aio"
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 )
 
 var syncFailures = flag.Int("syncfailures", 5, "how many servers meet a sync that fails")
@@ -25,16 +27,17 @@ var syncFailed = regexp.MustCompile(`\[FTL\].*sync \S+: input/output error: the 
 // TestSyncFailure lets a sync fail under load. The server has to stop and to say why; what it had not
 // synced by then is taken from it by a power cut, and nothing acknowledged may have been in that.
 func TestSyncFailure(t *testing.T) {
-	t.Logf("replay with: go test -tags faults ./test/chaos -run TestSyncFailure -v -syncfailures %d -clients %d -seed %d", *syncFailures, *clients, *seed)
+	effort.Long(t)
+	t.Logf("replay with: go test ./test/chaos -run TestSyncFailure -v -syncfailures %d -clients %d -seed %d", *syncFailures, *clients, *seed)
 	random := rand.New(rand.NewSource(*seed))
-	total := map[outcome]int{}
+	total := map[ledger.Outcome]int{}
 	for range *syncFailures {
 		dir := t.TempDir()
 		disk := newVolume(t, filepath.Join(dir, "data"))
 		server := openServer(t, dir, nil)
-		books := []*ledger{newLedger("file"), newLedger("rocksdb")}
+		books := []*ledger.Ledger{ledger.New("file"), ledger.New("rocksdb")}
 		for _, book := range books {
-			createBucket(t, server, book.bucket, book.bucket, 1)
+			createBucket(t, server, book.Bucket, book.Bucket, 1)
 		}
 		server.Kill()
 
@@ -68,12 +71,12 @@ func TestSyncFailure(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, book := range books {
-			stored, err := readStored(t, server, book.bucket, 1)
+			stored, err := readStored(t, server, book.Bucket, 1)
 			if err != nil {
 				t.Fatal(err)
 			}
-			book.verifyAll(t, stored)
-			for o, n := range book.count() {
+			book.Verify(t, stored)
+			for o, n := range book.Count() {
 				total[o] += n
 			}
 		}
@@ -83,11 +86,12 @@ func TestSyncFailure(t *testing.T) {
 		}
 	}
 	t.Logf("%d servers met a failing sync: %d writes acknowledged, %d refused, %d of unknown outcome",
-		*syncFailures, total[acknowledged], total[refused], total[unknown])
+		*syncFailures, total[ledger.Acknowledged], total[ledger.Refused], total[ledger.Unknown])
 }
 
 // TestSyncFailureAsync holds that the kernel's error reaches the caller of an asynchronous sync, and is not taken for a refusal.
 func TestSyncFailureAsync(t *testing.T) {
+	effort.Long(t)
 	disk := newVolume(t, filepath.Join(t.TempDir(), "data"))
 	f, err := os.Create(filepath.Join(disk.dir, "file"))
 	if err != nil {

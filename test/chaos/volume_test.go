@@ -1,4 +1,4 @@
-//go:build linux && faults
+//go:build linux
 
 package chaos
 
@@ -11,8 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatkv/cleat/test/process"
 	"golang.org/x/sys/unix"
+
+	"github.com/cleatkv/cleat/test/process"
 )
 
 // volume is an ext4 file system of its own, in a file, whose power can be cut.

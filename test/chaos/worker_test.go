@@ -11,18 +11,21 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
 // TestChaosWorkers shares a durable consumer among workers on all servers, under faults. Each stored message must
 // be handed out, and none again of which a worker was told that its acknowledgement counts.
 func TestChaosWorkers(t *testing.T) {
+	effort.Long(t)
 	t.Logf("faults are drawn from -seed %d", *seed)
 	random := rand.New(rand.NewSource(*seed))
 	l := &linear{begun: time.Now()}
-	l.servers, l.network = process.NewNetworkedCluster(t, 3, "")
+	l.servers, l.network = startNetworked(t, 3, "")
 	createBucket(t, l.servers[0], bucket, "file", 3)
-	book := newLedger(bucket)
+	book := ledger.New(bucket)
 	js, err := jetstream.New(l.servers[0].Connect(t))
 	if err != nil {
 		t.Fatal(err)
@@ -41,7 +44,7 @@ func TestChaosWorkers(t *testing.T) {
 		if n < len(writers) {
 			for i := 0; ctx.Err() == nil; i++ {
 				writers[n].put("k", fmt.Sprint(n, "-", i))
-				l.acked.Store(int64(book.count()[acknowledged]))
+				l.acked.Store(int64(book.Count()[ledger.Acknowledged]))
 				time.Sleep(5 * time.Millisecond)
 			}
 			return
@@ -57,11 +60,11 @@ func TestChaosWorkers(t *testing.T) {
 }
 
 // finish waits until all that was stored was handed out, or is not for too long.
-func (l *linear) finish(t *testing.T, w *work, book *ledger) {
+func (l *linear) finish(t *testing.T, w *work, book *ledger.Ledger) {
 	t.Helper()
-	last, stored := uint64(0), book.snapshot()
+	last, stored := uint64(0), book.Snapshot()
 	for _, write := range stored {
-		last = max(last, write.revision)
+		last = max(last, write.Revision)
 	}
 	for end := time.Now().Add(time.Minute); w.missing(last) > 0 && time.Now().Before(end); {
 		time.Sleep(100 * time.Millisecond)

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -58,15 +59,15 @@ type writer struct {
 	*session
 	id   int
 	kv   jetstream.KeyValue
-	book *ledger
+	book *ledger.Ledger
 }
 
 // newWriter connects a client of the ledger's bucket.
-func newWriter(t *testing.T, server *process.Server, book *ledger, id int) *writer {
+func newWriter(t *testing.T, server *process.Server, book *ledger.Ledger, id int) *writer {
 	t.Helper()
 	w := &writer{session: newSession(t, server), id: id, book: book}
 	var err error
-	if w.kv, err = w.js.KeyValue(context.Background(), book.bucket); err != nil {
+	if w.kv, err = w.js.KeyValue(context.Background(), book.Bucket); err != nil {
 		t.Fatal(err)
 	}
 	return w
@@ -85,11 +86,11 @@ func (w *writer) run(ctx context.Context) {
 }
 
 func (w *writer) put(key, value string) {
-	w.book.begin(value, write{key: key})
+	w.book.Begin(value, ledger.Write{Key: key})
 	ctx, cancel := w.operation()
 	defer cancel()
 	revision, err := w.kv.Put(ctx, key, []byte(value))
-	w.book.end(value, judgeError(err), revision)
+	w.book.End(value, ledger.OutcomeOf(err), revision)
 }
 
 func (w *writer) compareAndSet(key, value string) {
@@ -102,21 +103,7 @@ func (w *writer) compareAndSet(key, value string) {
 	case !errors.Is(err, jetstream.ErrKeyNotFound):
 		return // No answer; nothing was written.
 	}
-	w.book.begin(value, write{key: key, cas: true, expected: last})
+	w.book.Begin(value, ledger.Write{Key: key, CAS: true, Expected: last})
 	revision, err := w.kv.Update(ctx, key, []byte(value), last)
-	w.book.end(value, judgeError(err), revision)
-}
-
-// judgeError tells what an error says about the write: an answer of the server is definite, and so
-// is that nobody was there to take it; anything else leaves it open.
-func judgeError(err error) outcome {
-	var api *jetstream.APIError
-	switch {
-	case err == nil:
-		return acknowledged
-	case errors.As(err, &api), errors.Is(err, jetstream.ErrNoStreamResponse):
-		return refused
-	default:
-		return unknown
-	}
+	w.book.End(value, ledger.OutcomeOf(err), revision)
 }

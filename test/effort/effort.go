@@ -1,5 +1,5 @@
 // Package effort scales the tests that repeat a check for many seeds, bytes or calls. "make test" passes -short and
-// checks a fixed sample; "make test-full" checks everything.
+// checks a fixed sample; "make nightly" checks everything.
 package effort
 
 import (

@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // follower has a check that passes if it has the bucket's contents, or reports that it has not.
@@ -141,7 +142,7 @@ func (w *world) lateMirror() error {
 	if w.before == nil || w.keeps {
 		return w.copyMatches(w.edge, "mirror")
 	}
-	if metrics, err := get(w.edge, "/metrics"); !stoppedMetric.MatchString(metrics) {
+	if metrics, err := w.edge.Get("/metrics"); !stoppedMetric.MatchString(metrics) {
 		return errors.Join(err, errors.New("no metric reports it"))
 	}
 	return w.hasStopped(w.edge.URL(), "mirror", w.before)
@@ -171,7 +172,7 @@ func (w *world) nearMirror() error {
 
 // source checks that a source gets the new writes, and copies no old value over its own.
 func (w *world) source() func() error {
-	w.eventually("source", func() error { return w.copyMatches(w.edge, "sourced") })
+	wait.For(w, "source", func() error { return w.copyMatches(w.edge, "sourced") })
 	w.cleat("kv", "put", "sourced", "v.same", "own", "-s", w.edge.URL())
 	return func() error {
 		if w.blind() {

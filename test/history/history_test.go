@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // way is one way to lose the writes that follow prepare.
@@ -111,7 +112,7 @@ func TestHistories(t *testing.T) {
 		t.Run(way.name, func(t *testing.T) {
 			w := newWorld(t, way)
 			w.put("kept", "changed", "same")
-			w.eventually("the early mirror", func() error { return w.copyMatches(w.early, "mirror") })
+			wait.For(w, "the early mirror", func() error { return w.copyMatches(w.early, "mirror") })
 			w.ok(w.early.Stop())
 			if way.prepare != nil {
 				way.prepare(w)
@@ -119,13 +120,13 @@ func TestHistories(t *testing.T) {
 			followers := w.follow()
 			w.put(lost, "changed", "gone", "also")
 			for _, f := range followers {
-				w.eventually(f.name+", before the loss", f.check)
+				wait.For(w, f.name+", before the loss", f.check)
 			}
 			before := w.history()
 			w.before = w.contents()
 
 			way.lose(w)
-			w.eventually("the new history", func() error {
+			wait.For(w, "the new history", func() error {
 				if h := w.history(); h.Cause != way.cause {
 					return fmt.Errorf("it is %+v", h)
 				}
@@ -137,7 +138,7 @@ func TestHistories(t *testing.T) {
 				t.Fatalf("the key that was changed has the value %q", got)
 			}
 			for _, f := range followers {
-				w.eventually(f.name, f.check)
+				wait.For(w, f.name, f.check)
 			}
 			switch h := w.history(); {
 			case way.cause == "create" || way.unrelated:
@@ -246,8 +247,8 @@ func (w *world) loseMemory() {
 		}
 	}
 	for _, s := range w.servers[1:] {
-		w.eventually("log compaction", func() error {
-			text, err := get(s, "/raftz?acc=$G")
+		wait.For(w, "log compaction", func() error {
+			text, err := s.Get("/raftz?acc=$G")
 			if err == nil && uncompacted.MatchString(text) {
 				err = errors.New(text)
 			}

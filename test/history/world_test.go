@@ -3,12 +3,9 @@
 package history
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,6 +20,7 @@ import (
 
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // world is a cluster with the buckets b and locks, and two leaf nodes that copy b. The early one misses the lost writes.
@@ -98,17 +96,6 @@ func (w *world) ok(err error) {
 	}
 }
 
-func (w *world) eventually(what string, check func() error) {
-	w.Helper()
-	for end := time.Now().Add(time.Minute); ; time.Sleep(200 * time.Millisecond) {
-		if err := check(); err == nil {
-			return
-		} else if time.Now().After(end) {
-			w.Fatalf("%s: %v", what, err)
-		}
-	}
-}
-
 func (w *world) path(name string) string { return filepath.Join(w.dir, name) }
 func (w *world) data(server int) string  { return filepath.Join(w.servers[server].Dir, "data") }
 
@@ -127,24 +114,8 @@ func (w *world) start(servers ...int) {
 
 func (w *world) awaitHealth(servers ...int) {
 	for _, i := range servers {
-		w.eventually("health", func() error {
-			_, err := get(w.servers[i], "/healthz")
-			return err
-		})
+		wait.For(w, "health", w.servers[i].Healthy)
 	}
-}
-
-func get(s *process.Server, path string) (string, error) {
-	r, err := (&http.Client{Timeout: 10 * time.Second}).Get("http://" + s.HTTP + path)
-	if err != nil {
-		return "", err
-	}
-	defer r.Body.Close()
-	body, err := io.ReadAll(r.Body)
-	if r.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s: %s", path, body)
-	}
-	return string(body), err
 }
 
 func (w *world) command(ctx context.Context, args ...string) *exec.Cmd {
@@ -156,13 +127,7 @@ func (w *world) command(ctx context.Context, args ...string) *exec.Cmd {
 func (w *world) try(args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(w.Context(), time.Minute)
 	defer cancel()
-	cmd, stderr := w.command(ctx, args...), new(bytes.Buffer)
-	cmd.Stderr = stderr
-	out, err := cmd.Output()
-	if err != nil {
-		err = fmt.Errorf("cleat %s: %w\n%s%s", strings.Join(args, " "), err, out, stderr)
-	}
-	return string(out), err
+	return process.Output(w.command(ctx, args...))
 }
 
 func (w *world) cleat(args ...string) string {
@@ -183,23 +148,14 @@ func (w *world) each(args ...string) {
 // background runs a command until the test ends, or until stop is called.
 func (w *world) background(args ...string) (exited <-chan struct{}, stop func()) {
 	ctx, stop := context.WithCancel(w.Context())
-	cmd, out, done := w.command(ctx, args...), new(bytes.Buffer), make(chan struct{})
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = out, out, 2*time.Second
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
-	w.ok(cmd.Start())
-	if args[0] != "lock" { // It may exit early, and its id may then be reused.
-		w.processes = append(w.processes, cmd.Process.Pid)
+	cmd := w.command(ctx, args...)
+	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, 2*time.Second
+	p := process.Background(w, cmd)
+	w.Cleanup(func() { <-p.Done() }) // A lock's holder needs the time to end its command.
+	if args[0] != "lock" {           // It may exit early, and its id may then be reused.
+		w.processes = append(w.processes, p.Pid())
 	}
-	go func() {
-		_ = cmd.Wait()
-		close(done)
-	}()
-	w.Cleanup(func() {
-		if <-done; w.Failed() {
-			w.Logf("cleat %s:\n%s", strings.Join(args, " "), out)
-		}
-	})
-	return done, stop
+	return p.Done(), stop
 }
 
 // pause suspends the followers that are processes.
@@ -217,7 +173,7 @@ func (w *world) pause() (resume func()) {
 func (w *world) put(value string, keys ...string) {
 	for _, bucket := range []string{"b", "locks"} {
 		for _, key := range keys {
-			w.eventually("put", func() error {
+			wait.For(w, "put", func() error {
 				_, err := must(jetstream.New(w.conn)).Publish(w.Context(), "$KV."+bucket+w.suffix+".v."+key, []byte(value))
 				return err
 			})
@@ -234,7 +190,7 @@ func (w *world) export(bucket, url string) (c contents, err error) {
 }
 
 func (w *world) contents() (c contents) {
-	w.eventually("export", func() (err error) {
+	wait.For(w, "export", func() (err error) {
 		c, err = w.export("b"+w.suffix, w.urls)
 		return err
 	})
@@ -251,7 +207,7 @@ func (w *world) history() history {
 	var info struct {
 		History *history `json:"cleat_history"`
 	}
-	w.eventually("stream info", func() error {
+	wait.For(w, "stream info", func() error {
 		m, err := w.conn.Request("$JS.API.STREAM.INFO.KV_b", nil, 5*time.Second)
 		if err == nil && (json.Unmarshal(m.Data, &info) != nil || info.History == nil) {
 			err = fmt.Errorf("no history in %s", m.Data)

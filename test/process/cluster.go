@@ -1,199 +1,265 @@
 package process
 
 import (
+	"cmp"
+	"crypto/tls"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cleatkv/cleat/test/port"
 )
 
-// NewCluster starts n servers that form a cluster, n0 to n(n-1), and waits until each of them answers.
-// Each carries its name as a tag, so that streams can be placed.
-func NewCluster(t testing.TB, n int, extra string) []*Server {
+// Profile selects the configuration of a cluster.
+type Profile int
+
+const (
+	// Generated is everything that "cleat init" writes: TLS, users and bucket defaults. It needs Linux, because the
+	// servers share their ports on several loopback addresses.
+	Generated Profile = iota
+	// Anonymous has the replica minimum and the bucket defaults of "cleat init", without TLS and users.
+	Anonymous
+	// Bare has the built-in defaults, so nats-server and all releases accept it.
+	Bare
+)
+
+// Options describe a cluster. The zero value is three servers as "cleat init" configures them.
+type Options struct {
+	Servers   int
+	Profile   Profile
+	Extra     string   // appended to each server's configuration
+	Networked bool     // route the traffic between servers through Cluster.Network
+	Command   []string // the initial Server.Command
+
+	// Write replaces the profile. It returns the configuration of server i, which listens at its own addresses, and for
+	// its peers at routes[i].
+	Write func(i int, s *Server, routes []string) string
+	// Edit changes the text of each configuration file of a server.
+	Edit func(s *Server, text string) string
+	// Prepare runs before a server's first start, for example to mount a volume at its data directory.
+	Prepare func(s *Server)
+}
+
+// Cluster is a group of server processes. Except with the Generated profile, they are named n0, n1 and so on, and each
+// has its name and "low" or "high" as placement tags.
+type Cluster struct {
+	Servers []*Server
+	Network *Network    // nil unless Options.Networked
+	Dir     string      // the working directory of commands; "cleat init" wrote its subdirectory prod
+	TLS     *tls.Config // for clients of the Generated profile
+
+	options  Options
+	routes   []string // where each server listens for its peers
+	seeds    []string // where its peers dial it
+	defaults string   // the kv block of the Anonymous profile
+}
+
+// Start starts a cluster and waits until it is ready. The servers end with the test, which shows their state and logs
+// if it has failed.
+func Start(t testing.TB, options Options) *Cluster {
 	t.Helper()
-	c, err := prepareCluster(t.TempDir(), n)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return c.run(t, c.routes, extra)
-}
-
-// NewNetworkedCluster is NewCluster with a network between the servers that can be cut.
-func NewNetworkedCluster(t testing.TB, n int, extra string) ([]*Server, *Network) {
-	t.Helper()
-	network := newNetwork(t, n) // First: it takes any free port.
-	c, err := prepareCluster(t.TempDir(), n)
-	if err != nil {
-		t.Fatal(err)
-	}
-	network.lead(c.routes)
-	return c.run(t, network.fronts, extra), network
-}
-
-// OpenCluster is NewCluster without a test: the caller calls Close of each server, also of those that
-// it gets beside an error. command is as in OpenCommand.
-func OpenCluster(dir string, n int, extra string, command []string) ([]*Server, error) {
-	c, err := prepareCluster(dir, n)
-	if err != nil {
-		return nil, err
-	}
-	for _, s := range c.servers {
-		s.Command = command
-	}
-	return c.start(c.routes, extra)
-}
-
-// NewWrittenCluster is NewCluster with configurations that are used as they are: write gives that of server i, which is to
-// listen at the ports of its addresses, and for the others at that of routes[i].
-func NewWrittenCluster(t testing.TB, n int, write func(i int, s *Server, routes []string) string) []*Server {
-	t.Helper()
-	c, err := prepareCluster(t.TempDir(), n)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.write = write
-	return c.run(t, nil, "")
-}
-
-// cluster is servers about to be started.
-type cluster struct {
-	servers []*Server
-	routes  []string // where each listens for the others
-	write   func(i int, s *Server, routes []string) string
-}
-
-func prepareCluster(dir string, n int) (*cluster, error) {
-	c := &cluster{servers: make([]*Server, n), routes: make([]string, n)}
-	for i := range c.servers {
-		s := &Server{Dir: filepath.Join(dir, fmt.Sprint("n", i))}
-		var err error
-		for _, addr := range []*string{&s.Addr, &s.HTTP, &c.routes[i]} {
-			if *addr, err = port.Address(); err != nil {
-				return nil, err
+	c, err := StartIn(t.TempDir(), options)
+	t.Cleanup(func() {
+		for _, s := range c.Servers {
+			if t.Failed() {
+				t.Logf("%s: %s\nits log, last lines:\n%s", s.Name, s.state(), s.LogTail(30))
 			}
 		}
-		c.servers[i] = s
+		c.Close()
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// StartIn is Start without a test. The caller closes the cluster, even after an error.
+func StartIn(dir string, options Options) (*Cluster, error) {
+	options.Servers = cmp.Or(options.Servers, 3)
+	if options.Write != nil {
+		options.Profile = Bare
+	}
+	c := &Cluster{Dir: dir, options: options}
+	for _, step := range []func() error{c.plan, c.connect, c.launch, c.awaitReady} {
+		if err := step(); err != nil {
+			return c, err
+		}
 	}
 	return c, nil
 }
 
-// run starts the servers, and ends them with the test.
-func (c *cluster) run(t testing.TB, seeds []string, extra string) []*Server {
+// NewCluster is short for Start with the Bare profile.
+func NewCluster(t testing.TB, n int, extra string) []*Server {
 	t.Helper()
-	started, err := c.start(seeds, extra)
-	for i, s := range started {
-		t.Cleanup(func() {
-			state := ""
-			if t.Failed() {
-				state = s.state()
-			}
-			s.Kill()
-			if t.Failed() {
-				t.Logf("n%d: %s\nits log, last lines:\n%s", i, state, s.LogTail(30))
-			}
-			s.log.Close()
-		})
+	return Start(t, Options{Servers: n, Profile: Bare, Extra: extra}).Servers
+}
+
+// NewNetworkedCluster is NewCluster with Options.Networked.
+func NewNetworkedCluster(t testing.TB, n int, extra string) ([]*Server, *Network) {
+	t.Helper()
+	c := Start(t, Options{Servers: n, Profile: Bare, Extra: extra, Networked: true})
+	return c.Servers, c.Network
+}
+
+// NewWrittenCluster is short for Start with Options.Write.
+func NewWrittenCluster(t testing.TB, n int, write func(i int, s *Server, routes []string) string) []*Server {
+	t.Helper()
+	return Start(t, Options{Servers: n, Write: write}).Servers
+}
+
+// OpenCluster is short for StartIn with the Bare profile. The caller closes each server, even after an error.
+func OpenCluster(dir string, n int, extra string, command []string) ([]*Server, error) {
+	c, err := StartIn(dir, Options{Servers: n, Profile: Bare, Extra: extra, Command: command})
+	return c.Servers, err
+}
+
+// Close kills the servers.
+func (c *Cluster) Close() {
+	for _, s := range c.Servers {
+		s.Kill()
 	}
+	if c.Network != nil {
+		c.Network.close()
+	}
+}
+
+// URLs lists all servers for a client, starting with the given one.
+func (c *Cluster) URLs(first int) string {
+	var urls []string
+	for i := range c.Servers {
+		urls = append(urls, c.Servers[(first+i)%len(c.Servers)].URL())
+	}
+	return strings.Join(urls, ",")
+}
+
+// Env returns the environment in which cleat and the nats tool reach the cluster. Only the Generated profile has users.
+func (c *Cluster) Env(user string) []string {
+	env := append(os.Environ(), "XDG_CONFIG_HOME="+c.Dir, "NATS_URL="+c.URLs(0), "NATS_TIMEOUT=20s")
+	if c.TLS != nil {
+		env = append(env, "NATS_CA="+c.generated("ca.pem"), "NATS_USER="+user, "NATS_PASSWORD="+Password)
+	}
+	return env
+}
+
+// Cleat returns a command that runs the cleat under test against the cluster, for Output or Background.
+func (c *Cluster) Cleat(user string, args ...string) *exec.Cmd {
+	command, err := Command()
 	if err != nil {
-		t.Fatal(err)
+		return &exec.Cmd{Err: err}
 	}
-	return started
+	cmd := exec.Command(command[0], args...)
+	cmd.Dir, cmd.Env = c.Dir, c.Env(user)
+	return cmd
 }
 
-// state is what the server says of its health and of its groups.
-func (s *Server) state() string {
-	var all strings.Builder
-	for _, path := range []string{"/healthz", "/raftz?acc=$SYS", "/raftz?acc=$G", "/jsz?streams=true&consumers=true"} {
-		client := http.Client{Timeout: 2 * time.Second}
-		answer, err := client.Get("http://" + s.HTTP + path)
-		if err != nil {
-			fmt.Fprintf(&all, "%s: %v\n", path, err)
-			continue
-		}
-		text, err := io.ReadAll(io.LimitReader(answer.Body, 16<<10))
-		answer.Body.Close()
-		fmt.Fprintf(&all, "%s: %s", path, text)
-		if err != nil {
-			fmt.Fprint(&all, err)
-		}
-		all.WriteByte('\n')
+// plan chooses the servers' names and addresses.
+func (c *Cluster) plan() (err error) {
+	c.routes = make([]string, c.options.Servers)
+	for i := range c.routes {
+		name := fmt.Sprint("n", i)
+		c.Servers = append(c.Servers, &Server{Name: name, Dir: filepath.Join(c.Dir, name), Command: c.options.Command})
 	}
-	return all.String()
+	if c.options.Profile == Generated {
+		return c.generate()
+	}
+	for i, s := range c.Servers {
+		for _, addr := range []*string{&s.Addr, &s.HTTP, &c.routes[i]} {
+			if *addr, err = port.Address(); err != nil {
+				return err
+			}
+		}
+	}
+	if c.options.Profile == Anonymous {
+		c.defaults, err = c.generateDefaults()
+	}
+	return err
 }
 
-// start runs the servers, which are to reach each other at the seeds, and returns those it has started.
-func (c *cluster) start(seeds []string, extra string) ([]*Server, error) {
-	for i := range c.servers {
-		if err := c.launch(i, seeds, extra); err != nil {
-			return c.servers[:i], err
+// connect decides where the servers dial each other.
+func (c *Cluster) connect() error {
+	if c.seeds = c.routes; !c.options.Networked {
+		return nil
+	}
+	identities, err := c.identities()
+	if err != nil {
+		return err
+	}
+	if c.Network, err = newNetwork(c.routes, identities); err != nil {
+		return err
+	}
+	c.seeds = c.Network.fronts
+	return nil
+}
+
+func (c *Cluster) launch() error {
+	for i, s := range c.Servers {
+		if err := os.MkdirAll(s.Dir, 0o755); err != nil {
+			return err
+		}
+		if c.options.Prepare != nil {
+			c.options.Prepare(s)
+		}
+		if err := c.Configure(i); err != nil {
+			return err
+		}
+		if c.options.Profile == Generated {
+			if err := c.Bootstrap(s); err != nil {
+				return err
+			}
+		}
+		if err := s.Launch(); err != nil {
+			return err
 		}
 	}
-	for i, s := range c.servers {
-		err := s.await(s.ask)
-		if err == nil && c.write == nil {
+	return nil
+}
+
+func (c *Cluster) awaitReady() error {
+	for _, s := range c.Servers {
+		err := s.Poll(startTimeout, s.ask)
+		if err == nil && c.options.Write == nil {
 			// A server accepts clients after a few seconds even if its cluster has not formed, and ask cannot tell when
 			// the server requires authentication.
-			err = s.await(s.healthy)
+			err = s.Poll(startTimeout, s.Healthy)
+		}
+		if err == nil && c.options.Profile == Generated {
+			err = s.Poll(startTimeout, func() error { return c.hasFormat(s) })
 		}
 		if err != nil {
-			return c.servers, fmt.Errorf("n%d: %w", i, err)
+			return fmt.Errorf("%s: %w", s.Name, err)
 		}
 	}
-	return c.servers, nil
-}
-
-// healthy returns an error unless /healthz succeeds.
-func (s *Server) healthy() error {
-	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	answer, err := client.Get("http://" + s.HTTP + "/healthz")
-	if err != nil {
-		return err
-	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
-		text, _ := io.ReadAll(answer.Body)
-		return fmt.Errorf("/healthz: %s", text)
-	}
 	return nil
 }
 
-func (c *cluster) launch(i int, seeds []string, extra string) error {
-	s := c.servers[i]
-	if err := os.MkdirAll(s.Dir, 0o755); err != nil {
-		return err
+// Configure writes the configuration of server i. Call it again before a reload if Options.Edit has a new result.
+func (c *Cluster) Configure(i int) error {
+	s := c.Servers[i]
+	if c.options.Write != nil {
+		return c.writeFile(s, s.config(), c.options.Write(i, s, c.routes))
 	}
-	if err := os.WriteFile(s.config(), []byte(c.configuration(i, seeds, extra)), 0o644); err != nil {
-		return err
-	}
-	var err error
-	if s.log, err = os.Create(filepath.Join(s.Dir, "server.log")); err != nil {
-		return err
-	}
-	if err := s.Launch(); err != nil {
-		s.log.Close()
-		return err
-	}
-	return nil
-}
-
-func (c *cluster) configuration(i int, seeds []string, extra string) string {
-	s := c.servers[i]
-	if c.write != nil {
-		return c.write(i, s, c.routes)
+	if c.options.Profile == Generated {
+		return c.install(i)
 	}
 	host, port, _ := net.SplitHostPort(s.Addr)
 	half := "low"
-	if i >= len(c.servers)/2 {
+	if i >= len(c.Servers)/2 {
 		half = "high"
 	}
-	return fmt.Sprintf("server_name: n%d\nserver_tags: [n%[1]d, %s]\nhost: %s\nport: %s\nhttp: %q\njetstream {\n  store_dir: %q\n}\n"+
-		"cluster {\n  name: C\n  listen: %q\n  advertise: %q\n  routes: [\"nats://%s\"]\n}\n%s\n",
-		i, half, host, port, s.HTTP, filepath.Join(s.Dir, "data"), c.routes[i], seeds[i], strings.Join(seeds, "\", \"nats://"), extra)
+	return c.writeFile(s, s.config(), fmt.Sprintf(
+		"server_name: %s\nserver_tags: [%[1]s, %s]\nhost: %s\nport: %s\nhttp: %q\njetstream {\n  store_dir: %q\n}\n"+
+			"cluster {\n  name: C\n  listen: %q\n  advertise: %q\n  routes: [\"nats://%s\"]\n}\n%s\n",
+		s.Name, half, host, port, s.HTTP, s.Data(), c.routes[i], c.seeds[i], strings.Join(c.seeds, "\", \"nats://"),
+		c.defaults+c.options.Extra))
+}
+
+func (c *Cluster) writeFile(s *Server, path, text string) error {
+	if c.options.Edit != nil && filepath.Ext(path) == ".conf" {
+		text = c.options.Edit(s, text)
+	}
+	return os.WriteFile(path, []byte(text), 0o600)
 }

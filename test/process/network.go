@@ -1,15 +1,16 @@
 package process
 
 import (
+	"crypto/tls"
 	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand"
 	"net"
 	"strings"
 	"sync"
-	"testing"
 	"time"
 )
 
@@ -28,8 +29,9 @@ type Network struct {
 	tear  map[way]bool // the next thing sent ends in its midst
 	done  bool
 
-	fronts []string // where each server is to be reached
-	wg     sync.WaitGroup
+	identities []*tls.Config // by server; nil without TLS
+	fronts     []string      // where each server is to be reached
+	wg         sync.WaitGroup
 }
 
 // way is one direction between two servers.
@@ -42,28 +44,21 @@ type link struct {
 	far      net.Conn // to the one that was dialled, nil at first
 }
 
-// newNetwork makes a network for so many servers.
-func newNetwork(t testing.TB, servers int) *Network {
-	t.Helper()
+// newNetwork starts a proxy for each of the servers' peer addresses.
+func newNetwork(routes []string, identities []*tls.Config) (*Network, error) {
 	n := &Network{cut: make(map[way]bool), links: make(map[*link]bool), bad: make(map[way]Quality), tear: make(map[way]bool)}
-	n.whole = sync.NewCond(&n.mu)
-	for range servers {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+	n.whole, n.identities = sync.NewCond(&n.mu), identities
+	for to, route := range routes {
+		l, err := net.Listen("tcp", hostOf(route)+":0")
 		if err != nil {
-			t.Fatal(err)
+			n.close()
+			return nil, err
 		}
 		n.fed = append(n.fed, l)
 		n.fronts = append(n.fronts, l.Addr().String())
+		n.wg.Go(func() { n.accept(l, to, route) })
 	}
-	t.Cleanup(n.close)
-	return n
-}
-
-// lead begins to carry connections to the servers.
-func (n *Network) lead(routes []string) {
-	for to, route := range routes {
-		n.wg.Go(func() { n.accept(n.fed[to], to, route) })
-	}
+	return n, nil
 }
 
 func (n *Network) close() {
@@ -186,12 +181,12 @@ func (n *Network) accept(front net.Listener, to int, route string) {
 }
 
 // serve carries one connection.
-func (n *Network) serve(near net.Conn, to int, route string) error {
-	greeting, from, err := readGreeting(near)
+func (n *Network) serve(accepted net.Conn, to int, route string) error {
+	near, greeting, from, err := n.identify(accepted, to)
 	if err != nil {
 		return err
 	}
-	l := &link{from: from, to: to, near: near}
+	l := &link{from: from, to: to, near: accepted}
 	n.mu.Lock()
 	if n.done {
 		n.mu.Unlock()
@@ -217,6 +212,11 @@ func (n *Network) serve(near net.Conn, to int, route string) error {
 	n.mu.Lock()
 	l.far = far
 	n.mu.Unlock()
+	if n.identities != nil {
+		config := n.identities[from].Clone()
+		config.ServerName = hostOf(route)
+		far = tls.Client(far, config)
+	}
 	if _, err := far.Write(greeting); err != nil {
 		return err
 	}
@@ -313,6 +313,25 @@ func (n *Network) passable(from, to int) bool {
 		n.whole.Wait()
 	}
 	return !n.done
+}
+
+// identify returns which server dialed, the plaintext connection, and the bytes already read from it. It terminates TLS
+// to see the server's certificate.
+func (n *Network) identify(c net.Conn, to int) (plain net.Conn, read []byte, from int, err error) {
+	if n.identities == nil {
+		read, from, err = readGreeting(c)
+		return c, read, from, err
+	}
+	secured := tls.Server(c, n.identities[to])
+	if err := secured.Handshake(); err != nil {
+		return nil, nil, 0, err
+	}
+	for from, identity := range n.identities {
+		if identity.Certificates[0].Leaf.Equal(secured.ConnectionState().PeerCertificates[0]) {
+			return secured, nil, from, nil
+		}
+	}
+	return nil, nil, 0, errors.New("process: unknown peer certificate")
 }
 
 // readGreeting reads the first frame of a connection between servers, and tells which one dialled.

@@ -31,24 +31,27 @@ import (
 )
 
 const (
-	startTimeout = 20 * time.Second
+	startTimeout = time.Minute
 	stopTimeout  = 20 * time.Second
 )
 
 // Server is one server process, its address and its directory. The address and the directory
 // survive restarts. A Server belongs to one goroutine; its fields may be read by any.
 type Server struct {
+	*Program // the latest process; its log includes the earlier ones
+
+	Name string
 	Addr string // host:port of the client listener
 	HTTP string // host:port of the monitoring listener
+	API  string // host:port of the HTTP API, with the Generated profile
 	Dir  string // configuration, data and log
 
 	// Command is what Launch runs, before the arguments that name the configuration; nil for
 	// what the function Command says.
 	Command []string
 
-	cmd    *exec.Cmd
-	exited chan struct{} // closed when the process is gone
-	log    *os.File
+	flags []string
+	tls   *tls.Config // for clients, with the Generated profile
 }
 
 // New starts a server with an empty directory. extra is added to the configuration file as it
@@ -64,7 +67,6 @@ func New(t testing.TB, extra string) *Server {
 		if t.Failed() {
 			t.Logf("server log, last lines:\n%s", s.LogTail(40))
 		}
-		s.log.Close()
 	})
 	return s
 }
@@ -91,9 +93,6 @@ func OpenCommand(dir, extra string, command []string) (*Server, error) {
 	if err := os.WriteFile(s.config(), []byte(text), 0o644); err != nil {
 		return nil, err
 	}
-	if s.log, err = os.Create(filepath.Join(dir, "server.log")); err != nil {
-		return nil, err
-	}
 	if err := s.Start(); err != nil {
 		return nil, fmt.Errorf("%w; log:\n%s", err, s.LogTail(40))
 	}
@@ -106,7 +105,7 @@ func (s *Server) Start() error {
 	if err := s.Launch(); err != nil {
 		return err
 	}
-	if err := s.await(s.ask); err != nil {
+	if err := s.Poll(startTimeout, s.ask); err != nil {
 		s.Kill()
 		return err
 	}
@@ -122,40 +121,17 @@ func (s *Server) Launch() error {
 			return err
 		}
 	}
-	s.cmd = exec.Command(command[0], slices.Concat(command[1:], []string{"-c", s.config()})...)
-	s.cmd.Dir = s.Dir
-	s.cmd.Stdout = s.log
-	s.cmd.Stderr = s.log
-	if err := s.cmd.Start(); err != nil {
-		return err
+	cmd := exec.Command(command[0], slices.Concat(command[1:], []string{"-c", s.config()}, s.flags)...)
+	cmd.Dir = s.Dir
+	p, err := Spawn(cmd, filepath.Join(s.Dir, "server.log"))
+	if err == nil {
+		s.Program = p
 	}
-	exited := make(chan struct{})
-	s.exited = exited
-	go func() { // Ends with the process, which Kill or Stop ends.
-		_ = s.cmd.Wait()
-		close(exited)
-	}()
-	return nil
+	return err
 }
 
-// Kill ends the process as kill -9 does and waits until it is gone.
-func (s *Server) Kill() {
-	if s.cmd == nil {
-		return
-	}
-	_ = s.cmd.Process.Kill()
-	<-s.exited
-}
-
-// Wait waits until the process ends by itself, and tells how it ended.
-func (s *Server) Wait(timeout time.Duration) (*os.ProcessState, error) {
-	select {
-	case <-s.exited:
-		return s.cmd.ProcessState, nil
-	case <-time.After(timeout):
-		return nil, fmt.Errorf("process: still running after %s", timeout)
-	}
-}
+// Kill kills the latest process. Unlike a promoted method, it also does so when deferred across a restart.
+func (s *Server) Kill() { s.Program.Kill() }
 
 // Stop asks the process to end, as an init system does, and reports a process that does not or
 // that ends with an error.
@@ -169,7 +145,7 @@ func (s *Server) end(sig syscall.Signal, within time.Duration) error {
 		return err
 	}
 	select {
-	case <-s.exited:
+	case <-s.Done():
 	case <-time.After(within):
 		s.Kill()
 		return fmt.Errorf("process: still running %s after SIGTERM", stopTimeout)
@@ -182,10 +158,10 @@ func (s *Server) end(sig syscall.Signal, within time.Duration) error {
 	return nil
 }
 
-// Close kills the process and closes its log.
+// Close kills the process.
 func (s *Server) Close() error {
 	s.Kill()
-	return s.log.Close()
+	return nil
 }
 
 // Restart stops the process, as an operator does, and starts it again on the same data.
@@ -196,16 +172,30 @@ func (s *Server) Restart() error {
 	return s.Start()
 }
 
-// Pid is the process id of the running server.
-func (s *Server) Pid() int { return s.cmd.Process.Pid }
+// Data returns the data directory.
+func (s *Server) Data() string { return filepath.Join(s.Dir, "data") }
 
 // URL is the address that clients connect to.
-func (s *Server) URL() string { return "nats://" + s.Addr }
+func (s *Server) URL() string {
+	if s.tls != nil {
+		return "tls://" + s.Addr
+	}
+	return "nats://" + s.Addr
+}
+
+// Dial is Connect without a test. With the Generated profile it logs in as App, unless options name another user.
+func (s *Server) Dial(options ...nats.Option) (*nats.Conn, error) {
+	defaults := []nats.Option{nats.MaxReconnects(0), nats.Timeout(20 * time.Second)}
+	if s.tls != nil {
+		defaults = append(defaults, nats.Secure(s.tls.Clone()), nats.UserInfo(App, Password))
+	}
+	return nats.Connect(s.URL(), append(defaults, options...)...)
+}
 
 // Connect connects a client that gives up rather than reconnects, unless options say otherwise.
 func (s *Server) Connect(t testing.TB, options ...nats.Option) *nats.Conn {
 	t.Helper()
-	nc, err := nats.Connect(s.URL(), append([]nats.Option{nats.MaxReconnects(0), nats.Timeout(startTimeout)}, options...)...)
+	nc, err := s.Dial(options...)
 	if err != nil {
 		t.Fatalf("connect: %v", err)
 	}
@@ -213,39 +203,11 @@ func (s *Server) Connect(t testing.TB, options ...nats.Option) *nats.Conn {
 	return nc
 }
 
-// LogTail returns the last n lines that the server wrote.
-func (s *Server) LogTail(n int) string {
-	text, err := os.ReadFile(filepath.Join(s.Dir, "server.log"))
-	if err != nil {
-		return err.Error()
-	}
-	lines := strings.Split(strings.TrimRight(string(text), "\n"), "\n")
-	return strings.Join(lines[max(0, len(lines)-n):], "\n")
-}
-
 func (s *Server) config() string { return filepath.Join(s.Dir, "server.conf") }
-
-// await waits until a check of the starting server succeeds.
-func (s *Server) await(check func() error) error {
-	deadline := time.Now().Add(startTimeout)
-	for last := error(nil); ; time.Sleep(10 * time.Millisecond) {
-		select {
-		case <-s.exited:
-			return fmt.Errorf("process: ended while starting: %s", s.cmd.ProcessState)
-		default:
-		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("process: not ready within %s: %w", startTimeout, last)
-		}
-		if last = check(); last == nil {
-			return nil
-		}
-	}
-}
 
 // ask returns an error unless a client gets an answer from JetStream.
 func (s *Server) ask() error {
-	nc, err := nats.Connect(s.URL(), nats.MaxReconnects(0), nats.Timeout(time.Second))
+	nc, err := s.Dial(nats.Timeout(5 * time.Second))
 	if errors.Is(err, nats.ErrAuthorization) || refusesPlain(err) {
 		return nil // Strangers are refused: it is up for those who belong.
 	}

@@ -6,10 +6,8 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"os"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -52,7 +50,7 @@ func (a *agedClients) age() {
 func (a *agedClients) start(watch bool) {
 	var ctx context.Context
 	ctx, a.cancel = context.WithCancel(context.Background())
-	for i := range a.apps.c.servers {
+	for i := range a.apps.c.Servers {
 		a.conns = append(a.conns, a.apps.connect(operator, i))
 	}
 	for i, b := range a.buckets {
@@ -122,7 +120,7 @@ func (a *agedClients) writeDuring(key func(b *aged.Bucket, i int) string, step f
 		}
 		contents := a.apps.read(b.Name)
 		for key, revision := range acknowledged[n] {
-			if contents[key].revision < revision {
+			if contents[key].Revision < revision {
 				c.t.Fatalf("%s has lost revision %d of %s", b.Name, revision, key)
 			}
 		}
@@ -150,23 +148,21 @@ func (s *scenario) compact() {
 
 // stayAway stops a server for a while. It must catch up from the log, without a copy of any bucket.
 func (s *scenario) stayAway() {
-	victim := s.servers[2] // The writers use the other two.
+	victim := s.Servers[2] // The writers use the other two.
 	snapshots := func() (n int) {
-		for _, server := range s.servers[:2] {
-			text, err := os.ReadFile(server.log)
-			s.must(err)
-			n += strings.Count(string(text), "Sent snapshot")
+		for _, server := range s.Servers[:2] {
+			n += strings.Count(server.Log(), "Sent snapshot")
 		}
 		return n
 	}
 	before := snapshots()
 	s.aged.writeDuring(func(_ *aged.Bucket, i int) string { return fmt.Sprint("busy.", i%100) }, func() {
-		victim.stop(syscall.SIGTERM)
+		s.must(victim.Stop())
 		time.Sleep(*absence)
-		s.launch(victim)
+		s.must(victim.Launch())
 		s.awaitHealthy()
 	})
 	if n := snapshots() - before; n > 0 {
-		s.t.Errorf("%s was sent %d snapshots after %s", victim.name, n, *absence)
+		s.t.Errorf("%s was sent %d snapshots after %s", victim.Name, n, *absence)
 	}
 }

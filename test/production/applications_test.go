@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -20,13 +21,16 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/ledger"
+	"github.com/cleatkv/cleat/test/process"
 )
 
 // applications are the cluster's clients. They know nothing of cleat's settings, and use the client's default options
 // except that they reconnect indefinitely.
 type applications struct {
 	c      *cluster
-	ledger ledger
+	ledger *ledger.Ledger
 
 	cancel    context.CancelFunc
 	running   sync.WaitGroup
@@ -46,7 +50,7 @@ type instance struct {
 }
 
 func newApplications(c *cluster) *applications {
-	return &applications{c: c, ledger: ledger{writes: map[string]*write{}}, cancel: func() {}}
+	return &applications{c: c, ledger: ledger.New("orders"), cancel: func() {}}
 }
 
 func (a *applications) String() string {
@@ -55,7 +59,7 @@ func (a *applications) String() string {
 
 func (a *applications) connect(user string, server int, options ...nats.Option) (js jetstream.JetStream) {
 	a.c.await("a connection", func() error {
-		nc, err := nats.Connect(a.c.urls(server), append(options, nats.UserInfo(user, password), nats.Secure(a.c.tls.Clone()), nats.DontRandomize(),
+		nc, err := nats.Connect(a.c.URLs(server), append(options, nats.UserInfo(user, password), nats.Secure(a.c.TLS.Clone()), nats.DontRandomize(),
 			nats.MaxReconnects(-1), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))...)
 		if err == nil {
 			js, err = jetstream.New(nc)
@@ -86,7 +90,7 @@ func (a *applications) start() {
 	var ctx context.Context
 	ctx, a.cancel = context.WithCancel(context.Background())
 	a.starts++
-	for i, server := range a.c.servers {
+	for i, server := range a.c.Servers {
 		in := &instance{name: fmt.Sprintf("app-%d-%d", a.starts, i)}
 		reconnected := make(chan struct{}, 1)
 		in.js = a.connect(app, i, nats.Name(in.name), nats.ReconnectHandler(func(*nats.Conn) {
@@ -128,28 +132,17 @@ func (a *applications) repeat(ctx context.Context, f func()) {
 	})
 }
 
-// outcomeOf classifies the result of a write: an error reply is definite, and anything else is not.
-func outcomeOf(err error) outcome {
-	if err == nil {
-		return acknowledged
-	}
-	if _, ok := errors.AsType[*jetstream.APIError](err); ok || errors.Is(err, jetstream.ErrNoStreamResponse) {
-		return refused
-	}
-	return unknown
-}
-
 func (a *applications) put(orders jetstream.KeyValue) {
-	key, value := a.ledger.begin("nats")
+	key, value := a.ledger.Next("nats")
 	revision, err := orders.PutString(context.Background(), key, value)
-	if a.ledger.finish(key, outcomeOf(err), revision); err == nil {
+	if a.ledger.End(value, ledger.OutcomeOf(err), revision); err == nil {
 		a.puts.Add(1)
 	}
 }
 
-func (a *applications) putOverHTTP(s *server) {
-	key, value := a.ledger.begin("http")
-	request, _ := http.NewRequest(http.MethodPut, "https://"+s.api+"/v1/kv/orders/"+key, strings.NewReader(value))
+func (a *applications) putOverHTTP(s *process.Server) {
+	key, value := a.ledger.Next("http")
+	request, _ := http.NewRequest(http.MethodPut, "https://"+s.API+"/v1/kv/orders/"+key, strings.NewReader(value))
 	request.SetBasicAuth(app, password)
 	response, err := a.c.web.Do(request)
 	if err != nil {
@@ -159,10 +152,10 @@ func (a *applications) putOverHTTP(s *server) {
 	var reply struct{ Revision uint64 }
 	switch status := response.StatusCode; {
 	case status == http.StatusOK && json.NewDecoder(response.Body).Decode(&reply) == nil:
-		a.ledger.finish(key, acknowledged, reply.Revision)
+		a.ledger.End(value, ledger.Acknowledged, reply.Revision)
 		a.httpPuts.Add(1)
 	case status == http.StatusServiceUnavailable || status == http.StatusInsufficientStorage:
-		a.ledger.finish(key, refused, 0)
+		a.ledger.End(value, ledger.Refused, 0)
 	case status != http.StatusOK && status != http.StatusGatewayTimeout:
 		a.c.t.Errorf("a put over HTTP got %s", response.Status)
 	}
@@ -190,7 +183,7 @@ func (a *applications) transfer(js jetstream.JetStream, bank jetstream.KeyValue)
 	if err == nil {
 		a.transfers.Add(1)
 	}
-	if outcomeOf(err) != unknown {
+	if ledger.OutcomeOf(err) != ledger.Unknown {
 		a.unknownTransfers.Add(-1)
 	}
 }
@@ -232,7 +225,7 @@ func register(ctx context.Context, services jetstream.KeyValue, name string, rec
 }
 
 func (a *applications) runJob(ctx context.Context) {
-	cmd := a.c.command(app, "lock", "locks", "job", "--ttl", "5s", "--", "sh", "-c",
+	cmd := a.c.Cleat(app, "lock", "locks", "job", "--ttl", "5s", "--", "sh", "-c",
 		"echo begin $CLEAT_FENCING_TOKEN >>journal; sleep 0.3; echo end $CLEAT_FENCING_TOKEN >>journal")
 	if cmd.Start() == nil {
 		defer context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })()
@@ -241,7 +234,7 @@ func (a *applications) runJob(ctx context.Context) {
 }
 
 func (a *applications) jobs() int {
-	journal, _ := os.ReadFile(filepath.Join(a.c.dir, "journal"))
+	journal, _ := os.ReadFile(filepath.Join(a.c.Dir, "journal"))
 	jobs, err := judgeJournal(string(journal))
 	a.c.must(err)
 	return jobs
@@ -262,7 +255,7 @@ func (a *applications) awaitProgress() {
 
 // forgetAfter excuses what a restore may lose. The applications must be stopped.
 func (a *applications) forgetAfter(saved time.Time) {
-	a.ledger.forgetAfter(saved)
+	a.ledger.ForgetAfter(saved)
 	a.unknownTransfers.Add(a.transfers.Swap(0))
 }
 
@@ -273,33 +266,30 @@ func (a *applications) verify() {
 	a.verifyMembers()
 
 	began := time.Now()
-	a.c.must(a.ledger.judge(a.read("orders"), began))
+	a.c.must(a.ledger.Check(slices.Collect(maps.Values(a.read("orders"))), began))
 
 	atLeast := a.transfers.Load()
 	bank := a.read("bank")
 	atMost := a.unknownTransfers.Load() // Loaded first, because a transfer becomes acknowledged before it stops being unknown.
 	atMost += a.transfers.Load()
-	from, _ := strconv.ParseInt(bank["from"].value, 10, 64)
-	to, _ := strconv.ParseInt(bank["to"].value, 10, 64)
+	from, _ := strconv.ParseInt(bank["from"].Value, 10, 64)
+	to, _ := strconv.ParseInt(bank["to"].Value, 10, 64)
 	if from+to != 1000 || to < atLeast || to > atMost {
 		a.c.t.Errorf("the balances are %d and %d after %d to %d transfers of 1,000", from, to, atLeast, atMost)
 	}
 }
 
 // read returns one consistent view of a bucket.
-func (a *applications) read(bucket string) (contents map[string]stored) {
+func (a *applications) read(bucket string) (contents map[string]ledger.Record) {
 	a.c.await("the contents of "+bucket, func() error {
 		out, err := a.c.try(operator, "", "kv", "ls", bucket, "-v", "--display-value", "-o", "json")
-		var entries []struct {
-			Key, Value string
-			Revision   uint64
-		}
+		var entries []ledger.Record
 		if err == nil {
 			err = json.Unmarshal([]byte(out), &entries)
 		}
-		contents = map[string]stored{}
+		contents = map[string]ledger.Record{}
 		for _, e := range entries {
-			contents[e.Key] = stored{e.Value, e.Revision}
+			contents[e.Key] = e
 		}
 		return err
 	})
@@ -329,7 +319,7 @@ func (a *applications) verifyMembers() {
 	}
 	a.c.await("the list of members", func() error {
 		members := a.read("services")
-		if len(members) != len(a.instances) || slices.ContainsFunc(a.instances, func(in *instance) bool { return members["members."+in.name].value != "up" }) {
+		if len(members) != len(a.instances) || slices.ContainsFunc(a.instances, func(in *instance) bool { return members["members."+in.name].Value != "up" }) {
 			return fmt.Errorf("it is %v in start %d", members, a.starts)
 		}
 		return nil

@@ -3,53 +3,38 @@
 package production
 
 import (
-	"bytes"
-	"cmp"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // The users, all with the same password. "cleat init" creates the first three.
-const admin, operator, backupUser, app, password = "admin", "app", "backup", "service", "secret"
+const admin, operator, backupUser, app, password = process.Admin, process.App, process.Backup, "service", process.Password
 
 // patience bounds every wait. It is long because the machine may be busy.
 const patience = 90 * time.Second
 
 type cluster struct {
+	*process.Cluster
 	t           *testing.T
-	dir, binary string
-	tls         *tls.Config
 	web         *http.Client
-	network     *network
-	servers     []*server
 	newSettings bool
 	ownVolumes  bool
-}
-
-type server struct {
-	*program
-	host, etc                  string
-	name, binary, data         string
-	client, monitor, api, peer string
-	advertised                 string // the network's proxy for peer
 }
 
 func address(t *testing.T) string {
@@ -61,32 +46,32 @@ func address(t *testing.T) string {
 }
 
 func newCluster(t *testing.T) *cluster {
-	c := &cluster{t: t, dir: t.TempDir()}
-	command, err := process.Command()
-	c.must(err)
-	c.binary = command[0]
 	if runtime.GOOS != "linux" {
 		t.Skip("the generated servers share their ports, so they need several loopback addresses")
 	}
-	hosts := []string{"127.0.2.1", "127.0.2.2", "127.0.2.3"}
-	shift, err := port.Shift(4222, 6222, 8222, 8223)
-	c.must(err)
-	c.generate(hosts, 4222+shift)
-	authority := loadAuthority(t, filepath.Join(c.dir, "prod"), hosts)
-	c.tls = &tls.Config{RootCAs: authority.pool}
-	c.web = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{TLSClientConfig: c.tls.Clone()}}
-	c.network = &network{t: t, authority: authority}
-	for _, host := range hosts {
-		at := func(port int) string { return fmt.Sprint(host, ":", port+shift) }
-		s := &server{host: host, name: strings.ReplaceAll(host, ".", "-"), binary: c.binary, client: at(4222), peer: at(6222), monitor: at(8222), api: at(8223)}
-		s.data, s.etc = filepath.Join(c.dir, s.name), filepath.Join(c.dir, "etc-"+s.name)
-		c.must(os.Mkdir(s.data, 0o755))
-		c.ownVolumes = mountVolume(t, s.data)
-		c.prepareNewCluster(s)
-		s.advertised = c.network.proxy(s.name, s.peer)
-		c.servers = append(c.servers, s)
+	c := &cluster{t: t}
+	options := process.Options{Networked: true, Edit: c.edit, Prepare: func(s *process.Server) {
+		c.must(os.Mkdir(s.Data(), 0o755))
+		c.ownVolumes = mountVolume(t, s.Data())
+	}}
+	if *released != "" {
+		options.Command = []string{*released, "server"}
 	}
+	c.Cluster = process.Start(t, options)
+	c.web = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{TLSClientConfig: c.TLS.Clone()}}
 	return c
+}
+
+// edit adds the applications' user to the generated files, and leaves out what the scenario's stage does not have yet.
+func (c *cluster) edit(_ *process.Server, text string) string {
+	grants := ""
+	if c.newSettings {
+		grants = `, kv: [ { bucket: orders, allow: [read, write] }, { bucket: bank, allow: [read, write] }, { bucket: config, allow: [read] },
+			{ bucket: locks, allow: [read, write] }, { bucket: services, keys: "members.>", allow: [read, write] } ]`
+	} else {
+		text = strings.Replace(text, "  buckets:", "#", 1)
+	}
+	return strings.Replace(text, "{ user: app,", fmt.Sprintf("{ user: %s, password: %s%s }\n{ user: app,", app, password, grants), 1)
 }
 
 func (c *cluster) must(err error) {
@@ -98,50 +83,20 @@ func (c *cluster) must(err error) {
 
 func (c *cluster) await(what string, done func() error) {
 	c.t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
-		err := done()
-		if err == nil {
-			return
-		}
-		if time.Now().After(end) {
-			c.t.Fatalf("waited %s for %s: %v", patience, what, err)
-		}
-	}
+	wait.Within(c.t, patience, what, done)
 }
 
-func (c *cluster) wipe(s *server) {
-	files, _ := filepath.Glob(filepath.Join(s.data, "*"))
+func (c *cluster) wipe(s *process.Server) {
+	files, _ := filepath.Glob(filepath.Join(s.Data(), "*"))
 	for _, file := range files {
 		c.must(os.RemoveAll(file))
 	}
 }
 
-// urls lists all servers, starting with the given one.
-func (c *cluster) urls(first int) string {
-	var urls []string
-	for i := range c.servers {
-		urls = append(urls, "tls://"+c.servers[(first+i)%len(c.servers)].client)
-	}
-	return strings.Join(urls, ",")
-}
-
-func (c *cluster) command(user string, args ...string) *exec.Cmd {
-	cmd := exec.Command(c.binary, args...)
-	cmd.Dir = c.dir
-	cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+c.dir, "NATS_URL="+c.urls(0), "NATS_CA=prod/ca.pem", "NATS_USER="+user,
-		"NATS_PASSWORD="+password, "NATS_TIMEOUT=20s")
-	return cmd
-}
-
 func (c *cluster) try(user, input string, args ...string) (string, error) {
-	cmd := c.command(user, args...)
-	var stderr bytes.Buffer
-	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		err = fmt.Errorf("cleat %s: %w\n%s%s", strings.Join(args, " "), err, out, &stderr)
-	}
-	return string(out), err
+	cmd := c.Cleat(user, args...)
+	cmd.Stdin = strings.NewReader(input)
+	return process.Output(cmd)
 }
 
 func (c *cluster) cli(user, input string, args ...string) string {
@@ -152,7 +107,7 @@ func (c *cluster) cli(user, input string, args ...string) string {
 }
 
 // leaderOf waits until a bucket has a leader, which it lacks during a leadership transfer.
-func (c *cluster) leaderOf(bucket string) *server {
+func (c *cluster) leaderOf(bucket string) *process.Server {
 	var leader int
 	c.await("a leader of "+bucket, func() error {
 		var info struct{ Cluster struct{ Leader string } }
@@ -161,24 +116,24 @@ func (c *cluster) leaderOf(bucket string) *server {
 			return err
 		}
 		c.must(json.Unmarshal([]byte(out), &info))
-		if leader = slices.IndexFunc(c.servers, func(s *server) bool { return s.name == info.Cluster.Leader }); leader < 0 {
+		if leader = slices.IndexFunc(c.Servers, func(s *process.Server) bool { return s.Name == info.Cluster.Leader }); leader < 0 {
 			return errors.New(out)
 		}
 		return nil
 	})
-	return c.servers[leader]
+	return c.Servers[leader]
 }
 
 // awaitHealthy waits for the signals that the manual tells operators to wait for.
 func (c *cluster) awaitHealthy() {
 	c.t.Helper()
 	c.await("a healthy cluster", func() error {
-		for _, s := range c.servers {
-			if s.exited() {
-				c.t.Fatalf("%s has exited", s.name)
+		for _, s := range c.Servers {
+			if s.Exited() {
+				c.t.Fatalf("%s has exited", s.Name)
 			}
 			if firing, err := c.alerts(s); err != nil || len(firing) > 0 {
-				return errors.Join(err, fmt.Errorf("alerts on %s: %v", s.name, firing))
+				return errors.Join(err, fmt.Errorf("alerts on %s: %v", s.Name, firing))
 			}
 		}
 		_, err := c.try(admin, "", "cluster", "check", "--servers", "3")
@@ -186,9 +141,9 @@ func (c *cluster) awaitHealthy() {
 	})
 }
 
-func (c *cluster) awaitAlert(s *server, alert string) {
+func (c *cluster) awaitAlert(s *process.Server, alert string) {
 	c.t.Helper()
-	c.await(alert+" on "+s.name, func() error {
+	c.await(alert+" on "+s.Name, func() error {
 		firing, err := c.alerts(s)
 		if err == nil && !slices.Contains(firing, alert) {
 			err = fmt.Errorf("only %v", firing)
@@ -200,10 +155,10 @@ func (c *cluster) awaitAlert(s *server, alert string) {
 var simpleRule = regexp.MustCompile(`alert: (\w+)\n +expr: (\w+) (?:== 1|> 0)\n`)
 
 // alerts evaluates the shipped rules that fire when one metric of a server is set. promtool tests the others.
-func (c *cluster) alerts(s *server) (firing []string, err error) {
+func (c *cluster) alerts(s *process.Server) (firing []string, err error) {
 	rules, err := os.ReadFile("../../deploy/alerts.yml")
 	c.must(err)
-	page, err := c.scrape("https://" + s.monitor)
+	page, err := c.scrape("https://" + s.HTTP)
 	if err != nil {
 		return nil, err
 	}
@@ -242,54 +197,4 @@ func valueOf(page, name string) (float64, error) {
 		return 0, fmt.Errorf("there is no metric %s", name)
 	}
 	return strconv.ParseFloat(m[1], 64)
-}
-
-// program is a background process that ends with the test.
-type program struct {
-	cmd  *exec.Cmd
-	log  string
-	done chan struct{}
-}
-
-func (c *cluster) background(name string, cmd *exec.Cmd) *program {
-	log, err := os.CreateTemp(c.dir, name+"-*.log")
-	c.must(err)
-	defer log.Close()
-	cmd.Dir, cmd.Stdout, cmd.Stderr = cmp.Or(cmd.Dir, c.dir), log, log
-	c.must(cmd.Start())
-	p := &program{cmd, log.Name(), make(chan struct{})}
-	go func() {
-		defer close(p.done)
-		cmd.Wait()
-	}()
-	c.t.Cleanup(func() {
-		p.stop(syscall.SIGKILL)
-		if text, _ := os.ReadFile(p.log); c.t.Failed() {
-			c.t.Logf("end of the log of %s:\n%s", name, text[max(0, len(text)-3000):])
-		}
-	})
-	return p
-}
-
-func (p *program) signal(sig os.Signal) { p.cmd.Process.Signal(sig) }
-
-func (p *program) stop(sig os.Signal) {
-	p.signal(sig)
-	<-p.done
-}
-
-func (p *program) exited() bool {
-	select {
-	case <-p.done:
-		return true
-	default:
-		return false
-	}
-}
-
-func (p *program) logged(message string) error {
-	if text, _ := os.ReadFile(p.log); !bytes.Contains(text, []byte(message)) {
-		return fmt.Errorf("the log lacks %q", message)
-	}
-	return nil
 }

@@ -12,14 +12,17 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cleatkv/cleat/test/process"
 )
 
 var (
-	released = flag.String("released", "", "the `binary` of version 0.4, to start with a rolling upgrade from it")
+	released = flag.String("released", "", "the `binary` of version 0.5, to start with a rolling upgrade from it")
 	fullDisk = flag.Bool("full-disk", false, "fill a server's disk; needs root on Linux")
 )
 
@@ -29,13 +32,13 @@ type scenario struct {
 	apps    *applications
 	aged    *agedClients
 	target  string
-	backup  *program
+	backup  *process.Program
 	metrics string // the backup's address
 }
 
 func TestProduction(t *testing.T) {
 	s := &scenario{cluster: newCluster(t)}
-	s.target, s.metrics = filepath.Join(s.dir, "backups"), address(t)
+	s.target, s.metrics = filepath.Join(s.Dir, "backups"), address(t)
 	s.apps = newApplications(s.cluster)
 	defer s.apps.stop()
 	s.aged = &agedClients{apps: s.apps, cancel: func() {}}
@@ -69,7 +72,7 @@ func TestProduction(t *testing.T) {
 		s.apps.stop()
 		s.apps.start()
 		s.aged.stop()
-		s.aged.start(s.servers[0].binary == s.binary) // A released server stalls when such watchers resume.
+		s.aged.start(s.Servers[0].Command == nil) // A released server stalls when such watchers resume.
 		if t.Logf("%s: %.0f s; %s", step.name, time.Since(began).Seconds(), s.apps); t.Failed() {
 			return
 		}
@@ -77,12 +80,6 @@ func TestProduction(t *testing.T) {
 }
 
 func (s *scenario) start() {
-	for _, server := range s.servers {
-		if *released != "" {
-			server.binary = *released
-		}
-		s.launch(server)
-	}
 	s.awaitHealthy()
 	for _, bucket := range []string{"orders", "config", "bank", "locks"} {
 		s.apps.declare(operator, bucket)
@@ -90,15 +87,15 @@ func (s *scenario) start() {
 	s.cli(operator, "put from 1000\nput to 0\n", "kv", "txn", "bank")
 	s.aged.age()
 	s.apps.start()
-	s.backup = s.background("backup", s.command(backupUser, "backup", "create", s.target, "--follow", "--keep", "30d", "--interval", "1s", "--metrics", s.metrics))
+	s.backup = process.Background(s.t, s.Cleat(backupUser, "backup", "create", s.target, "--follow", "--keep", "30d", "--interval", "1s", "--metrics", s.metrics))
 }
 
 func (s *scenario) upgrade() {
-	for _, server := range s.servers {
-		s.await("ok-to-stop "+server.name, func() error { _, err := s.try(admin, "", "cluster", "ok-to-stop", server.name); return err })
-		server.stop(syscall.SIGTERM)
-		server.binary = s.binary
-		s.launch(server)
+	for _, server := range s.Servers {
+		s.await("ok-to-stop "+server.Name, func() error { _, err := s.try(admin, "", "cluster", "ok-to-stop", server.Name); return err })
+		s.must(server.Stop())
+		server.Command = nil
+		s.must(server.Launch())
 		s.awaitHealthy()
 		s.apps.awaitProgress()
 	}
@@ -119,10 +116,10 @@ func (s *scenario) awaitFormat() {
 func (s *scenario) enableSettings() {
 	s.awaitFormat()
 	s.newSettings = true
-	for _, server := range s.servers {
-		s.configure(server)
-		server.signal(syscall.SIGHUP)
-		s.await(server.name+" to reload", func() error { return server.logged("Reloaded server configuration") })
+	for i, server := range s.Servers {
+		s.must(s.Configure(i))
+		s.must(server.Signal(syscall.SIGHUP))
+		server.AwaitLog(s.t, "Reloaded server configuration")
 	}
 	s.cli(operator, "", "kv", "edit", "orders", "--retain", "24h", "--audit")
 	s.apps.declare(operator, "services")
@@ -137,25 +134,25 @@ func (s *scenario) enableSettings() {
 
 func (s *scenario) partition() {
 	victim := s.leaderOf("config")
-	s.network.isolate(victim.name)
+	s.Network.Isolate(slices.Index(s.Servers, victim), len(s.Servers))
 	s.awaitAlert(victim, "CleatUnhealthy")
 	s.apps.awaitProgress()
 	s.apps.verifyWatchers() // Including the one that was connected to the victim.
 	s.apps.verifyMembers()
-	s.network.isolate("")
+	s.Network.Heal()
 }
 
 func (s *scenario) replaceServer() {
 	victim := s.leaderOf("orders")
-	victim.stop(syscall.SIGKILL)
+	victim.Kill()
 	s.apps.awaitProgress()
 	s.wipe(victim)
-	s.launch(victim)
+	s.must(victim.Launch())
 }
 
 func (s *scenario) fillDisk() {
 	victim := s.leaderOf("orders")
-	filler, err := os.Create(filepath.Join(victim.data, "other-program"))
+	filler, err := os.Create(filepath.Join(victim.Data(), "other-program"))
 	s.must(err)
 	zeros, err := os.Open("/dev/zero")
 	s.must(err)
@@ -198,16 +195,16 @@ func (s *scenario) loseCluster() {
 	var backups []struct{ Cluster string }
 	s.must(json.Unmarshal([]byte(s.cli(operator, "", "backup", "list", s.target, "-o", "json")), &backups))
 	lost := backups[len(backups)-1].Cluster
-	for _, server := range s.servers {
-		server.stop(syscall.SIGKILL)
+	for _, server := range s.Servers {
+		server.Kill()
 	}
 	s.apps.stop()
 	s.aged.stop()
 	s.apps.forgetAfter(saved)
-	for _, server := range s.servers {
+	for _, server := range s.Servers {
 		s.wipe(server)
-		s.prepareNewCluster(server)
-		s.launch(server)
+		s.must(s.Bootstrap(server))
+		s.must(server.Launch())
 	}
 	s.await("the new cluster", func() error { _, err := s.try(admin, "", "cluster", "check", "--servers", "3"); return err })
 	s.awaitFormat()
@@ -216,7 +213,7 @@ func (s *scenario) loseCluster() {
 		s.t.Errorf("after the restore:\n%swant:\n%s", now, catalog)
 	}
 	s.apps.start()
-	if s.backup.exited() {
+	if s.backup.Exited() {
 		s.t.Error("the backup process has exited")
 	}
 }

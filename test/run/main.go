@@ -5,6 +5,8 @@
 // It prints a line for each package, the output of what failed and the reason of what was skipped,
 // and nothing of what passed; after half a minute without a line it says what it is at. Before the last line it repeats what the
 // failed tests said, without the logs, for whoever sees only the end. It exits with 1 unless everything passed and something did.
+//
+// With CI=true a skipped test counts as failed, unless effort.Long has deferred it to "make nightly".
 package main
 
 import (
@@ -20,6 +22,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 func main() {
@@ -33,6 +37,7 @@ func main() {
 		fatal(err)
 	}
 	r := newReport(os.Stdout)
+	r.strict = os.Getenv("CI") == "true"
 	go r.tellProgress(time.Now()) // Until the process ends.
 	if err := r.read(events); err != nil {
 		fatal(err)
@@ -67,6 +72,8 @@ type report struct {
 	printed                 time.Time         // the last line
 	running                 map[string]string // packages under way, each with the test that it began last
 	passed, failed, skipped int
+	deferred                int
+	strict                  bool              // a skip is a failure
 	output                  map[test][]string // of tests and packages that still run, and of builds
 	blamed                  map[string]bool   // packages of which a test failed
 	summary                 []string          // the failures in short
@@ -145,6 +152,15 @@ func (r *report) add(e event) {
 }
 
 func (r *report) endTest(e event) {
+	if e.Action == "skip" {
+		if strings.Contains(strings.Join(r.output[test{e.Package, e.Test}], ""), effort.Deferred) {
+			r.deferred++
+			return
+		}
+		if r.strict {
+			e.Action = "fail"
+		}
+	}
 	switch e.Action {
 	case "pass":
 		r.passed++
@@ -164,7 +180,7 @@ func (r *report) endTest(e event) {
 }
 
 // verdict matches the lines that a test wrote itself, also one that ran in a process of another.
-var verdict = regexp.MustCompile(`^\s*(\w+\.go:\d+: |--- FAIL: |panic: )`)
+var verdict = regexp.MustCompile(`^\s*(\w+\.go:\d+: |--- (FAIL|SKIP): |panic: )`)
 
 // verdictsMax is how many such lines of one test the summary has: the first and the last ones.
 const verdictsMax = 16
@@ -207,6 +223,9 @@ func (r *report) endPackage(e event) {
 func (r *report) close() {
 	for _, line := range r.summary {
 		fmt.Fprintln(r.w, line)
+	}
+	if r.deferred > 0 {
+		fmt.Fprintln(r.w, r.deferred, effort.Deferred)
 	}
 	fmt.Fprintf(r.w, "%d passed, %d failed, %d skipped\n", r.passed, r.failed, r.skipped)
 }

@@ -1,9 +1,12 @@
 package main
 
 import (
+	"io"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 func TestReport(t *testing.T) {
@@ -89,5 +92,17 @@ func TestProgress(t *testing.T) {
 	r.progress(time.Minute)
 	if want := "...  31s: compiling\npass x/c 0.0s\n...  1m0s: 0 passed; now a A, b\n"; out.String() != want {
 		t.Errorf("printed:\n%s\nwant:\n%s", &out, want)
+	}
+}
+
+func TestSkipFailsInCI(t *testing.T) {
+	for reason, failed := range map[string]int{"a tool is missing": 1, effort.Deferred: 0} {
+		r := newReport(io.Discard)
+		r.strict = true
+		r.add(event{Action: "output", Package: "p", Test: "TestA", Output: "a_test.go:1: " + reason + "\n"})
+		r.add(event{Action: "skip", Package: "p", Test: "TestA"})
+		if r.failed != failed {
+			t.Errorf("%s: %d failed, want %d", reason, r.failed, failed)
+		}
 	}
 }

@@ -1,0 +1,147 @@
+package process
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/cleatkv/cleat/test/port"
+)
+
+// The users of the Generated profile, and the password of each.
+const (
+	Admin    = "admin"
+	App      = "app"
+	Backup   = "backup"
+	Password = "secret"
+)
+
+// generated returns the path of a file that "cleat init" wrote.
+func (c *Cluster) generated(path ...string) string {
+	return filepath.Join(c.Dir, "prod", filepath.Join(path...))
+}
+
+func hostOf(address string) string {
+	host, _, _ := net.SplitHostPort(address)
+	return host
+}
+
+// generate runs "cleat init" with known passwords, and takes over its names and addresses.
+func (c *Cluster) generate() error {
+	shift, err := port.Shift(4222, 6222, 8222, 8223)
+	if err != nil {
+		return err
+	}
+	c.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+	var hosts []string
+	for i, s := range c.Servers {
+		host := fmt.Sprint("127.0.2.", i+1)
+		at := func(port int) string { return fmt.Sprint(host, ":", port+shift) }
+		s.Addr, c.routes[i], s.HTTP, s.API = at(4222), at(6222), at(8222), at(8223)
+		s.Name, s.tls, hosts = strings.ReplaceAll(host, ".", "-"), c.TLS, append(hosts, host)
+	}
+	if err := os.MkdirAll(c.generated("passwords"), 0o700); err != nil {
+		return err
+	}
+	for _, user := range []string{Admin, App, Backup} {
+		if err := os.WriteFile(c.generated("passwords", user), []byte(Password), 0o600); err != nil {
+			return err
+		}
+	}
+	if _, err := Output(c.Cleat("", "init", "prod", "--hosts", strings.Join(hosts, ","), "--port", fmt.Sprint(4222+shift))); err != nil {
+		return err
+	}
+	authority, err := os.ReadFile(c.generated("ca.pem"))
+	c.TLS.RootCAs.AppendCertsFromPEM(authority)
+	return err
+}
+
+var kvBlock = regexp.MustCompile(`(?ms)^kv \{$.*?^\}\n`)
+
+// generateDefaults returns the kv block of "cleat init", for servers that form a cluster by themselves.
+func (c *Cluster) generateDefaults() (string, error) {
+	if _, err := Output(c.Cleat("", "init", "prod", "--hosts", "127.0.2.1,127.0.2.2,127.0.2.3")); err != nil {
+		return "", err
+	}
+	text, err := os.ReadFile(c.generated("127.0.2.1", "cleat.conf"))
+	if err == nil && !kvBlock.Match(text) {
+		err = errors.New("process: cleat init wrote no kv block")
+	}
+	return strings.Replace(string(kvBlock.Find(text)), "explicit_bootstrap: true", "", 1), err
+}
+
+// install copies the generated files of server i to its directory. It adds the HTTP API, and TLS timeouts for a busy
+// machine.
+func (c *Cluster) install(i int) error {
+	s := c.Servers[i]
+	s.flags = []string{"-sd", s.Data()}
+	if c.Network != nil {
+		s.flags = append(s.flags, "--cluster_advertise", c.seeds[i], "--routes", "nats://"+strings.Join(c.seeds, ",nats://"))
+	}
+	edits := strings.NewReplacer(
+		`key_file: "server-key.pem"`, `key_file: "server-key.pem", timeout: 20`,
+		"\nkv {", fmt.Sprintf("\nkv {\n  http: %q", s.API))
+	files, err := os.ReadDir(c.generated(hostOf(s.Addr)))
+	if err != nil {
+		return err
+	}
+	for _, file := range files {
+		data, err := os.ReadFile(c.generated(hostOf(s.Addr), file.Name()))
+		if err != nil {
+			return err
+		}
+		path, text := filepath.Join(s.Dir, file.Name()), string(data)
+		if file.Name() == "cleat.conf" {
+			path, text = s.config(), edits.Replace(text)+c.options.Extra+"\n"
+		}
+		if err := c.writeFile(s, path, text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Bootstrap permits a server of the Generated profile, whose data directory is empty, to form a new cluster.
+func (c *Cluster) Bootstrap(s *Server) error {
+	cmd := c.Cleat("", "server", "-c", s.config(), "-sd", s.Data(), "--new-cluster")
+	cmd.Dir = s.Dir
+	_, err := Output(cmd)
+	return err
+}
+
+// identities returns the TLS configuration with which each server meets its peers, or nil if they use no TLS.
+func (c *Cluster) identities() ([]*tls.Config, error) {
+	if c.TLS == nil {
+		return nil, nil
+	}
+	var all []*tls.Config
+	for _, s := range c.Servers {
+		pair, err := tls.LoadX509KeyPair(c.generated(hostOf(s.Addr), "server.pem"), c.generated(hostOf(s.Addr), "server-key.pem"))
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, &tls.Config{Certificates: []tls.Certificate{pair},
+			RootCAs: c.TLS.RootCAs, ClientCAs: c.TLS.RootCAs, ClientAuth: tls.RequireAndVerifyClientCert})
+	}
+	return all, nil
+}
+
+// hasFormat returns an error until a new cluster has recorded its format, on which most features depend.
+func (c *Cluster) hasFormat(s *Server) error {
+	out, err := Output(c.Cleat(Admin, "cluster", "upgrade", "status", "-o", "json", "-s", s.URL()))
+	if err != nil {
+		return err
+	}
+	var status struct{ Format int }
+	if json.Unmarshal([]byte(out), &status) != nil || status.Format == 0 {
+		return fmt.Errorf("no cluster format yet: %s", out)
+	}
+	return nil
+}
