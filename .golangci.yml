@@ -2,7 +2,7 @@
 version: "2"
 
 run:
-  build-tags: [backup, invariants, faults, leases, markers, planted, upgrade]
+  build-tags: [invariants, planted, upgrade]
 
 issues:
   new-from-rev: dbce215 # Older code gets no lint pass.

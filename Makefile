@@ -2,29 +2,26 @@
 
 SHELL       := bash
 GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+ACTIONLINT  := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 16227560
+FROM        ?= 7d67b10d
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 8f7d213,$(FROM)),,|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
 TEST_JOBS   ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) + 1 )))
-# Chaos tests that take too long for "make test". "make chaos SUITE=all" runs them.
-LONG_TESTS  := ^Test(Chaos(Damage|TwoStatesLost|GarbageTails?|Links|Outsiders|Partition|Rebirth|RollingReplacement|Rest|Scale|ScaleThenKill|SnapshotResume|Workers)|LinearizableMix|IsolatedServersOneOutcome)$$
-# Simulations that take too long for "make test". "make sim SUITE=long" runs them.
-LONG_SIMS   := ^Test(FailedSeeds|Strandings|EncryptedWALCrashEveryWrite)$$
 # The packages whose goroutines share state.
 RACE        ?= ./cleatkv ./embedded $(addprefix ./internal/,auth broker broker/leaf cluster/forward cluster/peer httpapi jetstream/delivery jetstream/mirror natskv/... node server tenant)
-export LONG_SIMS CYCLES MIB KEYS BUCKETS SHORT
+export CYCLES MIB KEYS BUCKETS SHORT
 
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.
-check test test-full lint race cores platforms fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
+check test lint api race cores platforms fuzz compat upgrade chaos nightly sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
 # With the server's other build settings, these share its compiled dependencies.
-check test test-full lint cores platforms: export GOFLAGS += -trimpath
-check test test-full lint cores platforms: export CGO_ENABLED := 0
+check test lint api cores platforms: export GOFLAGS += -trimpath
+check test lint api cores platforms: export CGO_ENABLED := 0
 
 .DEFAULT_GOAL := build
-.PHONY: help build run console deps check test test-full lint race cores platforms fuzz compat upgrade chaos sim bench pgo release
+.PHONY: help build run console deps check test lint api race cores platforms fuzz compat upgrade chaos nightly sim bench pgo release
 
 help: ## List the commands.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-9s %s\n", $$1, $$2 }' Makefile
@@ -45,17 +42,22 @@ check: build ## A few minutes: the server and the tool without clusters, and the
 	go run ./test/run -short -tags invariants ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
 
-test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests, simulations and scenario), and the Go, JavaScript and C clients.
-	go vet -tags invariants,faults ./...
+test: build deps ## Vet, the short form of the Go tests with assertions on, and the Go, JavaScript and C clients.
+	go vet -tags invariants ./...
 	cd bench && go test .
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)|^TestProduction$$' ./...
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -tags invariants -timeout 30m -skip '^TestProduction$$' ./...
 
-test-full: build deps ## The Go tests with every seed, byte and call that "make test" samples, and the long ones that it leaves out.
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -tags invariants -timeout 60m ./...
+nightly: build deps ## All long suites, or those in PARTS. Takes hours, and needs root.
+	scripts/deps.sh nightly
+	CYCLES=$${CYCLES:-10} scripts/suites.sh $(or $(PARTS),all)
 
 lint: ## Formatting and static analysis.
 	go run $(GOLANGCI) run
 	cd bench && go run $(GOLANGCI) run .
+	go run $(ACTIONLINT) -shellcheck= -pyflakes=
+
+api: ## Check that the public Go packages are compatible with the last release.
+	scripts/apidiff.sh 7d67b10d
 
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
 	CGO_ENABLED=1 go run ./test/run -race -trimpath -tags pebblegozstd -short -vet=off -timeout 40m $(RACE)
@@ -79,9 +81,9 @@ upgrade: build deps ## Rolling upgrade from the revision FROM under load, and (e
 	$(if $(filter 16227560,$(FROM)),CLEAT_COMPAT_SERVER="bin/cleat server" go test -tags upgrade -count=1 ./compat -run 'GrantsAgainstModel|GrantsScreen' -grants.released "$(CURDIR)/bin/cleat-released")
 
 chaos: build deps ## Inject CYCLES faults into real servers: SUITE=cluster-kill, linearizable-mix and others. Without SUITE, list them.
-	scripts/chaos.sh $(SUITE)
+	scripts/suites.sh $(SUITE)
 
-sim: ## Simulate clusters from seeds: RUN='-for 2h' or RUN='-seeds 500'. SUITE=long, planted and faults are other simulations.
+sim: ## Simulate clusters from seeds: RUN='-for 2h' or RUN='-seeds 500'. SUITE=planted looks for the planted bugs.
 	scripts/sim.sh "$(SUITE)" $(RUN)
 
 bench: build ## Measure cleat beside nats-server and etcd, and rewrite the manual's figures. ARGS=-help lists the options.

@@ -31,6 +31,15 @@ debian() {
   fi
 }
 
+# "deps.sh nightly" installs what only the long suites need.
+if [ "${1:-}" = nightly ]; then
+  for need in strace:strace fusermount3:fuse3 nft:nftables ip:iproute2 debootstrap:debootstrap systemd-nspawn:systemd-container \
+    ssh:openssh-client podman:podman; do
+    command -v "${need%:*}" >/dev/null || debian "${need%:*}" "some long suites will fail" "${need#*:}"
+  done
+  exit
+fi
+
 # What the pages for users call, and few machines lack.
 for tool in curl openssl; do
   command -v "$tool" >/dev/null || debian "$tool" "the test of the guide will fail" "$tool"

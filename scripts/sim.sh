@@ -2,19 +2,11 @@
 # sim.sh SUITE [FLAG...]: run simulations, which are reproducible from a seed.
 #
 #   ""        whole clusters; the flags select the seeds and the duration. A failure prints its replay command
-#   long      the regression seeds and the other simulations that "make test" leaves out
 #   planted   enable each planted bug in turn and find a seed that detects it; with flags, whole clusters only
-#   faults    fail each file system call of a server in turn, or cut the power after it
 set -euo pipefail
 cd "$(dirname "$0")/.."
 suite=$1
 shift
-if [ "$suite" = faults ]; then
-  exec go run ./test/run -timeout 60m ./sim/faults -step 1
-fi
-if [ "$suite" = long ]; then
-  exec go run ./test/run -tags invariants -timeout 30m -run "$LONG_SIMS" ./sim/clusters ./internal/wal
-fi
 if [ "$(uname)" != Linux ]; then
   echo "sim: replayable simulations need Linux; elsewhere, run go test ./sim/clusters -run TestSeeds" >&2
   exit 1
@@ -34,5 +26,5 @@ case "$suite" in
     "${plant[@]}" ./sim/clusters "$@"
     exit $status
     ;;
-  *) echo "make sim SUITE=long, SUITE=planted, SUITE=faults, or without SUITE" >&2; exit 2 ;;
+  *) echo "make sim SUITE=planted, or without SUITE" >&2; exit 2 ;;
 esac

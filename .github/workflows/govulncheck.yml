@@ -1,0 +1,22 @@
+name: Vulnerabilities
+
+on:
+  schedule:
+    - cron: "43 4 * * *"
+  pull_request:
+    paths: [go.mod, go.sum]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  govulncheck:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./cmd/... ./cleatkv/... ./embedded/...

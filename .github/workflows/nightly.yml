@@ -1,0 +1,47 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-latest
+    outputs:
+      suites: ${{ steps.list.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "suites=$(grep -o '^[a-z][^ ]*' test/suites/suites.txt | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  suite:
+    needs: list
+    runs-on: ubuntu-latest
+    container:
+      image: node:20-bookworm
+      options: --privileged --init --volume /dev:/dev # Some suites mount file systems and boot hosts.
+    timeout-minutes: 200
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.list.outputs.suites) }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # Some suites build earlier releases.
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: apt-get update && apt-get install -y python3-pip && pip install --break-system-packages nats-py==2.15.0
+      - run: make nightly
+        env:
+          PARTS: ${{ matrix.suite }}
