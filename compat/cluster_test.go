@@ -15,6 +15,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/test/process"
+
+	poll "github.com/cleatkv/cleat/test/wait"
 )
 
 // pinned are clients of one server each, which do not go to another.
@@ -311,13 +313,7 @@ func takeAndAck(t *testing.T, c jetstream.Consumer, n int, within time.Duration,
 // untilDone repeats what a client repeats when it hears that it was not done, or nothing.
 func untilDone(t *testing.T, fn func() error) {
 	t.Helper()
-	var err error
-	for end := time.Now().Add(2 * wait); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if err = fn(); err == nil {
-			return
-		}
-	}
-	t.Fatal(err)
+	must(t, poll.Poll(2*wait, fn))
 }
 
 // Replicas are added and taken away while the bucket is in use, the lead is handed over on request,

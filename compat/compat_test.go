@@ -21,6 +21,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/test/process"
+
+	poll "github.com/cleatkv/cleat/test/wait"
 )
 
 // fleet serves all tests that do not restart their server: one server, or a cluster of as many as
@@ -194,12 +196,7 @@ func equal[T comparable](t *testing.T, what string, got, want T) {
 // eventually waits until ok holds.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	const limit = 3 * wait // An attempt may itself take wait.
-	for deadline := time.Now().Add(limit); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %s: %s", limit, what)
-		}
-	}
+	poll.Within(t, 3*wait, what, poll.Holds(ok)) // An attempt may itself take wait.
 }
 
 // attemptContext bounds one request inside eventually. While a leaf node connects or a leader changes, NATS can lose a

@@ -9,6 +9,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // TestAdoptKinds migrates one stream of each special kind to cleat and back, and checks that the notes of "adopt check"
@@ -134,8 +136,7 @@ func (k *killing) await(js jetstream.JetStream, name string, messages uint64) {
 		}
 		return s.CachedInfo().State.Msgs
 	}
-	for deadline := time.Now().Add(startTimeout); count() < messages && time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-	}
+	wait.True(k.t, "the messages of "+name, func() bool { return count() >= messages })
 	time.Sleep(100 * time.Millisecond)
 	if n := count(); n != messages {
 		k.t.Fatalf("%s has %d messages, want %d:\n%s", name, n, messages, dumpStream(k.t, js, name, false))

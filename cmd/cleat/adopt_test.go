@@ -22,6 +22,7 @@ import (
 
 	"github.com/cleatkv/cleat/test/port"
 	reference "github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // startNATS runs a nats-server or a cluster in this process. If CLEAT_REFERENCE is set, it runs that binary instead.
@@ -205,11 +206,8 @@ func (l *load) await(more int) {
 		defer l.mu.Unlock()
 		return l.n
 	}
-	for from, deadline := count(), time.Now().Add(startTimeout); count() < from+more; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			l.t.Fatal("nobody acknowledges writes")
-		}
-	}
+	from := count()
+	wait.True(l.t, "acknowledged writes", func() bool { return count() >= from+more })
 }
 
 // lost lists acknowledged writes that a server does not have. It ends the load.
@@ -317,10 +315,7 @@ func adoptUnderLoad(t *testing.T, servers int, start func() *process) {
 		t.Fatal(err)
 	}
 	_ = follower.Wait()
-	if err := p.cmd.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	<-p.exited
+	p.Kill()
 	l.await(500)
 	p = start()
 	runAdopt(t, nil, "follow", old, p.ports.Nats[0], "--once")

@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // tool runs the command line tool against a server.
@@ -93,15 +94,7 @@ func (c tool) try(code int, words []string, args ...string) error {
 // waitFor polls a condition, which must have no side effects.
 func waitFor(t *testing.T, condition func() error) {
 	t.Helper()
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(100 * time.Millisecond) {
-		err := condition()
-		if err == nil {
-			return
-		}
-		if time.Now().After(end) {
-			t.Fatal(err)
-		}
-	}
+	wait.For(t, "the cluster", condition)
 }
 
 // replica is a row of `cleat cluster peers`.

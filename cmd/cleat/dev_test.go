@@ -3,7 +3,6 @@
 package main_test
 
 import (
-	"bytes"
 	"context"
 	"os"
 	"os/exec"
@@ -11,7 +10,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -32,10 +30,10 @@ func TestDevCluster(t *testing.T) {
 	defer cancel()
 	urls, pids := d.servers(t)
 	if len(urls) != 3 {
-		t.Fatalf("%d servers instead of 3:\n%s", len(urls), d.output())
+		t.Fatalf("%d servers instead of 3:\n%s", len(urls), d.Log())
 	}
 	// What it says to type works.
-	_, advice, _ := strings.Cut(d.output(), "in another terminal:\n")
+	_, advice, _ := strings.Cut(d.Log(), "in another terminal:\n")
 	commands, _, _ := strings.Cut(advice, "\nCtrl-C")
 	out, err := exec.CommandContext(ctx, "sh", "-ec", commands).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "hello world") || !strings.Contains(string(out), "n3") {
@@ -53,7 +51,7 @@ func TestDevCluster(t *testing.T) {
 	if err := syscall.Kill(pids[1], syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	d.until(t, "Server n2 has ended (signal: killed). To start it again: "+d.cmd.Path+" server -c "+filepath.Join(dir, "n2", "server.conf"))
+	d.AwaitLog(t, "Server n2 has ended (signal: killed). To start it again: "+d.exe+" server -c "+filepath.Join(dir, "n2", "server.conf"))
 	d.end(t)
 	for _, pid := range pids {
 		if err := syscall.Kill(pid, 0); err == nil {
@@ -76,13 +74,13 @@ func TestDevCluster(t *testing.T) {
 	}); err != nil {
 		t.Fatalf("asked by way of the server that joined: %v", err)
 	}
-	second := exec.Command(d.cmd.Path, "dev", "--dir", dir)
+	second := exec.Command(d.exe, "dev", "--dir", dir)
 	out, err = second.CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "if this cluster is already running") {
 		t.Errorf("started twice: %v\n%s", err, out)
 	}
 	d.end(t)
-	out, err = exec.Command(d.cmd.Path, "dev", "--dir", dir, "--servers", "2").CombinedOutput()
+	out, err = exec.Command(d.exe, "dev", "--dir", dir, "--servers", "2").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "has 4 servers") {
 		t.Errorf("two of four: %v\n%s", err, out)
 	}
@@ -104,24 +102,8 @@ func devBucket(t *testing.T, url string, do func(jetstream.JetStream) error) err
 
 // devRun is a `cleat dev` under way.
 type devRun struct {
-	cmd  *exec.Cmd
-	done chan struct{}
-	err  error // how it ended, once done is closed
-
-	mu  sync.Mutex
-	out bytes.Buffer
-}
-
-func (d *devRun) Write(b []byte) (int, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.out.Write(b)
-}
-
-func (d *devRun) output() string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.out.String()
+	*process.Program
+	exe string
 }
 
 func startDev(t *testing.T, dir string, args ...string) *devRun {
@@ -130,51 +112,21 @@ func startDev(t *testing.T, dir string, args ...string) *devRun {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &devRun{cmd: exec.Command(exe, append([]string{"dev", "--port", "21222", "--dir", dir}, args...)...), done: make(chan struct{})}
-	d.cmd.Stdout, d.cmd.Stderr = d, d
-	if err := d.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	go func() { // Ends with the process, which the end of the test waits for.
-		d.err = d.cmd.Wait()
-		close(d.done)
-	}()
+	d := &devRun{process.Background(t, exec.Command(exe, append([]string{"dev", "--port", "21222", "--dir", dir}, args...)...)), exe}
 	t.Cleanup(func() {
-		_ = d.cmd.Process.Signal(os.Interrupt)
-		<-d.done
+		_ = d.Signal(os.Interrupt)
+		<-d.Done()
 	})
-	d.until(t, "Ctrl-C stops all of them")
+	d.AwaitLog(t, "Ctrl-C stops all of them")
 	return d
-}
-
-// until waits until the output has a text.
-func (d *devRun) until(t *testing.T, text string) {
-	t.Helper()
-	for end := time.Now().Add(40 * time.Second); !strings.Contains(d.output(), text); time.Sleep(20 * time.Millisecond) {
-		select {
-		case <-d.done:
-			t.Fatalf("ended before %q: %v\n%s", text, d.err, d.output())
-		default:
-		}
-		if time.Now().After(end) {
-			t.Fatalf("no %q in:\n%s", text, d.output())
-		}
-	}
 }
 
 func (d *devRun) end(t *testing.T) {
 	t.Helper()
-	if err := d.cmd.Process.Signal(os.Interrupt); err != nil {
+	if err := d.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
-	select {
-	case <-d.done:
-	case <-time.After(30 * time.Second):
-		t.Fatalf("does not end:\n%s", d.output())
-	}
-	if d.err != nil {
-		t.Fatalf("ended with %v:\n%s", d.err, d.output())
-	}
+	d.AwaitExit(t, 0)
 }
 
 var devServerRe = regexp.MustCompile(`(?m)^  n\d  (nats://\S+)  http://\S+  pid (\d+)  `)
@@ -182,7 +134,7 @@ var devServerRe = regexp.MustCompile(`(?m)^  n\d  (nats://\S+)  http://\S+  pid 
 // servers reads the addresses and process ids that were printed.
 func (d *devRun) servers(t *testing.T) (urls []string, pids []int) {
 	t.Helper()
-	for _, m := range devServerRe.FindAllStringSubmatch(d.output(), -1) {
+	for _, m := range devServerRe.FindAllStringSubmatch(d.Log(), -1) {
 		pid, err := strconv.Atoi(m[2])
 		if err != nil {
 			t.Fatal(err)

@@ -25,6 +25,7 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/test/port"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 func writeConfig(t *testing.T, path, text string) {
@@ -44,8 +45,8 @@ func TestServerLife(t *testing.T) {
 		t.Errorf("listens on %s, want %s", p.ports.Nats[0], want)
 	}
 	for _, text := range []string{"  Version:  ", "  Git:      [", "  Name:     ", "  ID:       ", "Listening for client connections on 127.0.0.1:", "-a 0.0.0.0"} {
-		if !strings.Contains(p.log.String(), text) {
-			t.Errorf("no %q in the log:\n%s", text, p.log)
+		if !strings.Contains(p.Log(), text) {
+			t.Errorf("no %q in the log:\n%s", text, p.Log())
 		}
 	}
 	js, err := jetstream.New(p.connect())
@@ -151,7 +152,7 @@ func TestServerReload(t *testing.T) {
 	if a.MaxPayload() != 1000 {
 		t.Errorf("max payload %d", a.MaxPayload())
 	}
-	if pid, err := os.ReadFile(filepath.Join(dir, "the.pid")); err != nil || string(pid) != fmt.Sprint(p.cmd.Process.Pid) {
+	if pid, err := os.ReadFile(filepath.Join(dir, "the.pid")); err != nil || string(pid) != fmt.Sprint(p.Pid()) {
 		t.Errorf("pid file: %q %v", pid, err)
 	}
 
@@ -225,7 +226,7 @@ func TestServerSignals(t *testing.T) {
 	for range cap(told) {
 		p.connect(nats.NoReconnect(), nats.ClosedHandler(func(*nats.Conn) { told <- struct{}{} }))
 	}
-	if out, err := exec.Command("cleat", "server", "--signal", fmt.Sprintf("ldm=%d", p.cmd.Process.Pid)).CombinedOutput(); err != nil {
+	if out, err := exec.Command("cleat", "server", "--signal", fmt.Sprintf("ldm=%d", p.Pid())).CombinedOutput(); err != nil {
 		t.Fatalf("%v %s", err, out)
 	}
 	p.await("Entering lame duck mode")
@@ -262,15 +263,12 @@ func TestServerSignals(t *testing.T) {
 
 func awaitFile(t *testing.T, path, text string) {
 	t.Helper()
-	for deadline := time.Now().Add(startTimeout); ; time.Sleep(5 * time.Millisecond) {
-		b, _ := os.ReadFile(path)
-		if strings.Contains(string(b), text) {
-			return
+	wait.For(t, text+" in "+path, func() error {
+		if b, _ := os.ReadFile(path); !strings.Contains(string(b), text) {
+			return fmt.Errorf("it has %q", b)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("no %q in %s: %s", text, path, b)
-		}
-	}
+		return nil
+	})
 }
 
 // TestServerAccounts keeps accounts apart, shares what they share, and leaves the global one open
@@ -377,7 +375,7 @@ func TestServerCluster(t *testing.T) {
 				return
 			}
 			if time.Now().After(deadline) {
-				t.Fatalf("%s: %d %s\n%s", path, code, body, p.log)
+				t.Fatalf("%s: %d %s\n%s", path, code, body, p.Log())
 			}
 		}
 	}
@@ -412,7 +410,7 @@ func TestServerCluster(t *testing.T) {
 		return jsz.Accounts[0].Streams[0].Cluster.Leader == fmt.Sprint("n", i)
 	}
 	if next := servers[(stopped+1)%3]; !elected((stopped+1)%3) && !elected((stopped+2)%3) {
-		t.Errorf("nobody leads the stream after its leader has gone:\n%s\n%s", next.log, servers[stopped].log)
+		t.Errorf("nobody leads the stream after its leader has gone:\n%s\n%s", next.Log(), servers[stopped].Log())
 	}
 	servers[stopped] = start(stopped)
 	for _, p := range servers[1:] {
@@ -432,7 +430,7 @@ func TestServerMessages(t *testing.T) {
 		t.Helper()
 		for deadline := time.Now().Add(startTimeout); len(nc.Servers()) < 3; time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(deadline) {
-				t.Fatalf("a client knows of %v\n%s", nc.Servers(), servers[0].log)
+				t.Fatalf("a client knows of %v\n%s", nc.Servers(), servers[0].Log())
 			}
 		}
 	}

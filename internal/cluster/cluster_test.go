@@ -11,13 +11,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // deaf hooks hear nothing.
@@ -190,12 +192,7 @@ func waitStream(t *testing.T, c *Cluster, name string) *Stream {
 
 func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(2 * time.Millisecond) {
-		if cond() {
-			return
-		}
-	}
-	t.Fatalf("not reached: %s", what)
+	wait.Within(t, 20*time.Second, what, wait.Holds(cond))
 }
 
 // A crash leaves what was synced only. Everything acknowledged must be in that.

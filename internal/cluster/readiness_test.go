@@ -11,11 +11,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/placer"
 	"github.com/cleatkv/cleat/sim/simnet"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // wipe restarts a server with an empty disk.
@@ -29,15 +31,7 @@ func (c *trio) wipe(i int) {
 // awaitHealthy returns the moment that a server reports healthy.
 func (c *trio) awaitHealthy(i int) {
 	c.t.Helper()
-	for end := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
-		err := c.servers[i].Healthy()
-		if err == nil {
-			return
-		}
-		if time.Now().After(end) {
-			c.t.Fatalf("n%d is not healthy: %v", i, err)
-		}
-	}
+	wait.For(c.t, fmt.Sprintf("n%d to be healthy", i), c.servers[i].Healthy)
 }
 
 // fill creates more buckets than are healed at a time, each with one key.

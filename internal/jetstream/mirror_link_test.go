@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // slowLink joins two servers as a leaf connection does: in order, at a limited rate, and only for subjects with interest.
@@ -90,11 +91,7 @@ func startLink(t *testing.T, exported string) *slowLink {
 // within polls on the fake clock until a condition holds.
 func within(t *testing.T, d time.Duration, what string, holds func() bool) {
 	t.Helper()
-	for end := time.Now().Add(d); !holds(); time.Sleep(d / 200) {
-		if time.Now().After(end) {
-			t.Fatalf("not within %v: %s", d, what)
-		}
-	}
+	wait.Within(t, d, what, wait.Holds(holds))
 }
 
 func bucketConfig(name, rest string) string {

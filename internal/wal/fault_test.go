@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // TestWALFsyncErrorStops fails each write and each sync of the writer once. The update is not
@@ -347,13 +348,7 @@ func TestWALNoSpaceLoop(t *testing.T) {
 // until waits for a condition.
 func until(t testing.TB, ok func() bool) {
 	t.Helper()
-	for range 5000 {
-		if ok() {
-			return
-		}
-		time.Sleep(time.Millisecond)
-	}
-	t.Fatal("it does not happen")
+	wait.True(t, "the log", ok)
 }
 
 // TestWALStalledDisk blocks a sync: its age shows, and the log takes updates all the while.

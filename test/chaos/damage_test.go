@@ -15,6 +15,7 @@ import (
 
 	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // repairMax is within which a damaged server must be whole again without an operator.
@@ -310,11 +311,7 @@ func TestChaosTwoStatesLost(t *testing.T) {
 // not enough to make a state again.
 func (f *fleet) untilCheckpoint() {
 	f.t.Helper()
-	for end := time.Now().Add(2 * time.Minute); !f.compacted(f.all()...); time.Sleep(100 * time.Millisecond) {
-		if time.Now().After(end) {
-			f.t.Fatal("the logs are not compacted")
-		}
-	}
+	wait.Within(f.t, 2*time.Minute, "compacted logs", wait.Holds(func() bool { return f.compacted(f.all()...) }))
 }
 
 // spoilState changes a byte in the middle of each file that a server has of the states of its streams.

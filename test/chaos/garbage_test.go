@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // garbleTail makes garbage of the last batches in a server's log, so that nobody knows what they held.
@@ -161,31 +161,27 @@ func TestChaosGarbageTails(t *testing.T) {
 // untilReplicated waits until all groups have as many members as they are to have, which vote and keep up.
 func (f *fleet) untilReplicated() {
 	f.t.Helper()
-	var missing map[string]string
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		missing = map[string]string{"meta": "no leader", "KV_" + bucket: "no leader"}
+	wait.For(f.t, "all replicas", func() error {
+		missing := map[string]string{"meta": "no leader", "KV_" + bucket: "no leader"}
 		for i, s := range f.servers {
 			name := fmt.Sprint("n", i)
 			if err := f.lacking(s, name, missing); err != nil {
 				missing[name] = err.Error()
 			}
 		}
-		if len(missing) == 0 {
-			return
+		if len(missing) > 0 {
+			return fmt.Errorf("missing: %v", missing)
 		}
-	}
-	f.t.Errorf("not whole: %v", missing)
+		return nil
+	})
 }
 
 // untilSaid waits until servers have said something in their logs.
 func (f *fleet) untilSaid(what string, servers ...int) {
 	f.t.Helper()
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
-		if !slices.ContainsFunc(servers, func(i int) bool { return !strings.Contains(f.servers[i].LogTail(1<<20), what) }) {
-			return
-		}
+	for _, i := range servers {
+		f.servers[i].AwaitLog(f.t, what)
 	}
-	f.t.Errorf("servers %v never said %q", servers, what)
 }
 
 // homes are the servers that have a replica of a stream in files.

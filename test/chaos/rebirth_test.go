@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // TestChaosRebirth deletes a bucket and creates one of the same name, again and again, while servers are killed,
@@ -150,14 +151,9 @@ func newborn(t *testing.T, server int, s *session, want string) {
 // untilDone repeats what is refused, or has no answer, because servers are killed.
 func untilDone(t *testing.T, what string, do func(ctx context.Context) error) {
 	t.Helper()
-	var err error
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+	wait.For(t, what, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), 4*time.Second)
-		err = do(ctx)
-		cancel()
-		if err == nil {
-			return
-		}
-	}
-	t.Fatalf("%s: %v", what, err)
+		defer cancel()
+		return do(ctx)
+	})
 }

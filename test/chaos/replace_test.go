@@ -4,8 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,6 +17,7 @@ import (
 	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 var (
@@ -120,18 +119,5 @@ func writeEverywhere(ctx context.Context, s *session, books []*ledger.Ledger, id
 // awaitHealthz returns as soon as /healthz answers 200.
 func awaitHealthz(t *testing.T, s *process.Server) {
 	t.Helper()
-	client := http.Client{Timeout: 2 * time.Second}
-	var last any
-	for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		reply, err := client.Get("http://" + s.HTTP + "/healthz")
-		if last = err; err != nil {
-			continue
-		}
-		text, _ := io.ReadAll(reply.Body) // Only for the failure message.
-		reply.Body.Close()
-		if last = string(text); reply.StatusCode == http.StatusOK {
-			return
-		}
-	}
-	t.Fatalf("%s does not become healthy: %v", s.Addr, last)
+	wait.Within(t, 5*time.Minute, s.Addr+" to be healthy", s.Healthy)
 }

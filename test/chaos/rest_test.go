@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // restFaults take a server away. What each returns brings it back.
@@ -108,7 +109,7 @@ func TestChaosRest(t *testing.T) {
 func (f *fleet) untilRest() {
 	f.t.Helper()
 	want := fmt.Sprintf("} %d\n", restBuckets+2) // The fleet has one of its own, and there is the meta group.
-	for end := time.Now().Add(60 * time.Second); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+	wait.True(f.t, "all buckets to quiesce", func() bool {
 		resting := 0
 		for _, s := range f.servers {
 			if _, rest, ok := strings.Cut(metrics(s.HTTP), "\nraft_groups_resting{"); ok {
@@ -118,11 +119,8 @@ func (f *fleet) untilRest() {
 				}
 			}
 		}
-		if resting == len(f.servers) {
-			return
-		}
-	}
-	f.t.Fatal("not all buckets rest after a minute without use")
+		return resting == len(f.servers)
+	})
 }
 
 func metrics(addr string) string {

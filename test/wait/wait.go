@@ -50,7 +50,7 @@ type permanent struct{ error }
 func Abort(err error) error { return permanent{err} }
 
 // Poll calls check until it succeeds, aborts, or fails in a call that started after limit. The pause grows with the
-// time waited, so short waits are precise and long ones are cheap.
+// time waited and the cost of the check, so short waits are precise and long ones are cheap.
 func Poll(limit time.Duration, check func() error) error {
 	for start := time.Now(); ; {
 		waited := time.Since(start)
@@ -64,6 +64,7 @@ func Poll(limit time.Duration, check func() error) error {
 		if waited >= limit {
 			return fmt.Errorf("timed out after %s: %w", limit, err)
 		}
-		time.Sleep(min(time.Millisecond+waited/10, 100*time.Millisecond))
+		cost := time.Since(start) - waited
+		time.Sleep(min(time.Millisecond+waited/100+2*cost, 100*time.Millisecond))
 	}
 }
