@@ -28,6 +28,7 @@ package cleatkv
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -53,11 +54,14 @@ func Failover() nats.Option {
 type Bucket struct {
 	core *natskv.Bucket
 	api  natskv.API
+
+	singleGets *atomic.Bool // the user was denied a read of several keys, and each denial is logged
 }
 
 // Open looks up an existing bucket.
 func Open(ctx context.Context, js jetstream.JetStream, bucket string, options ...OpenOption) (*Bucket, error) {
-	b := &Bucket{api: natskv.NewAPI(js, &natskv.Conn{Conn: js.Conn(), Movable: settingsOf(options).movable})}
+	b := &Bucket{api: natskv.NewAPI(js, &natskv.Conn{Conn: js.Conn(), Movable: settingsOf(options).movable}),
+		singleGets: new(atomic.Bool)}
 	err := b.api.Persist(ctx, time.Time{}, nil, func() (err error) {
 		b.core, err = natskv.Open(ctx, b.api, bucket)
 		return err

@@ -24,14 +24,17 @@ import (
 // If a method fails, the transaction fails, even if the function ignores the error. The exception is a key that is not
 // found.
 type Tx struct {
-	ctx     context.Context
-	bucket  *Bucket
-	message string
-	reads   map[string]*natskv.Entry
-	fetched map[string]*natskv.Entry // see prefetch; an entry counts as read only once it is asked for
-	writes  []natskv.Op
-	written map[string]int // by key, the index in writes
-	err     error
+	ctx      context.Context
+	bucket   *Bucket
+	message  string
+	reads    map[string]*natskv.Entry
+	fetched  map[string]*natskv.Entry // see prefetch; an entry counts as read only once it is asked for
+	together bool                     // all reads come from fetched, which was read at one moment
+	latest   map[string]*natskv.Entry // the keys at one moment, if validate has read them that way
+	revision uint64                   // the result of Bucket.Commit
+	writes   []natskv.Op
+	written  map[string]int // by key, the index in writes
+	err      error
 }
 
 // Get returns the value of a key, or [ErrNotFound]. It sees the transaction's own writes. The transaction commits only
@@ -47,6 +50,17 @@ func (tx *Tx) Get(key string) ([]byte, error) {
 		return bytes.Clone(e.Value), nil
 	}
 	return nil, failed("get "+key, jetstream.ErrKeyNotFound)
+}
+
+// Revision reads a key like [Tx.Get], and returns its revision before the transaction's own writes, or [ErrNotFound].
+func (tx *Tx) Revision(key string) (uint64, error) {
+	e, err := tx.read(key)
+	if err != nil {
+		return 0, err
+	} else if !e.Exists() {
+		return 0, failed("get "+key, jetstream.ErrKeyNotFound)
+	}
+	return e.Revision, nil
 }
 
 // Put sets the value of a key.
@@ -94,6 +108,7 @@ func (tx *Tx) read(key string) (*natskv.Entry, error) {
 			tx.reads[key] = e
 			return e, nil
 		}
+		tx.together = false
 		e, err := tx.bucket.last(tx.ctx, key)
 		if tx.note("get "+key, err); err == nil {
 			tx.reads[key] = e
@@ -147,6 +162,7 @@ func (tx *Tx) finish() []natskv.Op {
 	var checks []natskv.Op
 	for _, key := range slices.Sorted(maps.Keys(tx.reads)) {
 		revision := &tx.reads[key].Revision
+		tx.revision = max(tx.revision, *revision)
 		if i, ok := tx.written[key]; ok {
 			tx.writes[i].Revision = revision
 		} else {

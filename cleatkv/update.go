@@ -32,31 +32,54 @@ var (
 // create a key with an id of the operation, and do nothing if that key exists.
 //
 // A transaction has up to 1,000 writes and 16 MiB. One without writes is a consistent read, and needs no permission to
-// write. On a mirror, Update reads and writes the origin.
+// write. If it reads the same keys each time, at most 1,024, fn runs at most twice. On a mirror, Update reads and writes
+// the origin.
 func (b *Bucket) Update(ctx context.Context, fn func(*Tx) error, options ...UpdateOption) error {
-	s, origin := settingsOf(options), &Bucket{api: b.api}
+	_, err := b.Commit(ctx, fn, options...)
+	return err
+}
+
+// Commit is [Bucket.Update], and also returns the revision of the transaction's last write. Without writes, it returns
+// the highest revision that was read.
+func (b *Bucket) Commit(ctx context.Context, fn func(*Tx) error, options ...UpdateOption) (uint64, error) {
+	s := settingsOf(options)
+	revision, err := b.transact(ctx, fn, s)
+	if err == nil {
+		return revision, nil
+	}
+	// The context of a lock or a lease may have interrupted any step, or fn itself.
+	ended := errors.Is(context.Cause(ctx), ErrLost) || slices.ContainsFunc(s.fences, func(l *Lock) bool { return l.ctx.Err() != nil })
+	if ended && errors.Is(err, context.Canceled) && !errors.Is(err, ErrUnknownOutcome) {
+		err = &failure{"update", ErrLost, fmt.Errorf("the lock or lease is no longer held: %w", context.Canceled)}
+	}
+	return 0, err
+}
+
+func (b *Bucket) transact(ctx context.Context, fn func(*Tx) error, s settings) (uint64, error) {
+	origin := new(*b)
 	err := b.persist(ctx, func() (err error) {
 		origin.core, err = b.core.Origin(ctx)
 		return err
 	})
 	if err != nil {
-		return failed("update", err)
+		return 0, failed("update", err)
 	}
-	var keys []string // that the previous attempt read
+	previous := new(Tx)
 	for attempt := 0; ; attempt++ {
 		tx := &Tx{ctx: ctx, bucket: origin, message: s.message, reads: map[string]*natskv.Entry{}, written: map[string]int{}}
 		// A transaction starves if its reads take longer than the gaps between a competitor's commits, so a retry makes
 		// them in one round trip. Only every other retry does, because a slow fn may read its contended key last.
-		if attempt%2 == 1 && len(keys) > 1 {
-			tx.prefetch(keys)
+		if previous.latest != nil {
+			tx.fetched, tx.together = previous.latest, true
+		} else if attempt%2 == 1 && len(previous.reads) > 1 {
+			tx.prefetch(slices.Sorted(maps.Keys(previous.reads)))
 		}
 		result, err := tx.run(fn, s.fences)
 		if !errors.Is(err, ErrConflict) {
-			return cmp.Or(err, result)
+			return tx.revision, cmp.Or(err, result)
 		}
-		keys = slices.Sorted(maps.Keys(tx.reads))
-		if !loop.Sleep(ctx, rand.N(backoffMin<<(attempt%backoffSteps))) {
-			return fmt.Errorf("%w: %w", err, ctx.Err())
+		if previous = tx; tx.latest == nil && !loop.Sleep(ctx, rand.N(backoffMin<<(attempt%backoffSteps))) {
+			return 0, fmt.Errorf("%w: %w", err, ctx.Err())
 		}
 	}
 }
@@ -76,11 +99,15 @@ func (tx *Tx) run(fn func(*Tx) error, fences []*Lock) (result, err error) {
 	stale := tx.bucket.core.Info.Config.Metadata[api.MetadataReads] == "stale"
 	switch ops := tx.finish(); {
 	case result == nil && (len(tx.writes) > 0 || stale && len(ops) > 0):
-		return nil, failed("commit", tx.bucket.commit(tx.ctx, ops))
+		revision, err := tx.bucket.commit(tx.ctx, ops)
+		if len(tx.writes) > 0 {
+			tx.revision = revision
+		}
+		return nil, failed("commit", err)
 	case result != nil && tx.ctx.Err() != nil, len(tx.reads) < 2 && len(fences) == 0:
 		return result, nil
 	}
-	return result, failed("update", tx.validate())
+	return result, failed("update", tx.validate(fences))
 }
 
 // fence adds the key of a lock to the reads, if it shows that the lock is held. The token alone would not do, because
@@ -105,11 +132,29 @@ func (tx *Tx) fence(l *Lock) error {
 }
 
 // validate reads the keys again. If none has changed, all had their values together at the time of the last read.
-func (tx *Tx) validate() error {
-	for key, e := range tx.reads { // order: any change counts
-		if now, err := tx.bucket.last(tx.ctx, key); err != nil {
-			return err
-		} else if !now.Same(e) {
+// If the reads are already from one moment, it checks only that the locks are still held.
+func (tx *Tx) validate(fences []*Lock) (err error) {
+	var keys []string
+	if tx.together {
+		for _, l := range fences {
+			keys = append(keys, l.core.Options().Key)
+		}
+	} else if keys = slices.Sorted(maps.Keys(tx.reads)); len(keys) > 1 && !tx.bucket.singleGets.Load() {
+		if tx.latest, err = tx.bucket.core.LastOfAll(tx.ctx, keys); natskv.Denied(err) {
+			tx.bucket.singleGets.Store(true)
+		}
+	}
+	if tx.fetched = tx.latest; tx.fetched == nil {
+		tx.prefetch(keys)
+	}
+	for _, key := range keys {
+		now := tx.fetched[key]
+		if now == nil {
+			if now, err = tx.bucket.last(tx.ctx, key); err != nil {
+				return err
+			}
+		}
+		if !now.Same(tx.reads[key]) {
 			return errChanged
 		}
 	}
@@ -125,9 +170,9 @@ func (b *Bucket) last(ctx context.Context, key string) (e *natskv.Entry, err err
 }
 
 // commit sends a transaction, and repeats it only while it is certain to have had no effect.
-func (b *Bucket) commit(ctx context.Context, ops []natskv.Op) error {
+func (b *Bucket) commit(ctx context.Context, ops []natskv.Op) (revision uint64, err error) {
 	var unknown error
-	err := b.persist(ctx, func() (err error) {
+	err = b.persist(ctx, func() (err error) {
 		failover, reconnects := b.api.Attempt(), b.api.Conn().Stats().Reconnects
 		switch op := &ops[0]; {
 		case ctx.Err() != nil:
@@ -135,9 +180,9 @@ func (b *Bucket) commit(ctx context.Context, ops []natskv.Op) error {
 		case !b.api.Conn().IsConnected(): // nats.go would send it whenever it reconnects.
 			return errReconnecting
 		case len(ops) == 1 && !op.CheckOnly:
-			_, err = b.core.Write(ctx, &natskv.Entry{Key: op.Key, Value: op.Value, Header: op.Header, Operation: op.Operation}, op.Revision)
+			revision, err = b.core.Write(ctx, &natskv.Entry{Key: op.Key, Value: op.Value, Header: op.Header, Operation: op.Operation}, op.Revision)
 		default:
-			_, err = b.core.Commit(ctx, ops)
+			revision, err = b.core.Commit(ctx, ops)
 		}
 		switch {
 		case natskv.HasCode(err, api.ErrAtomicIncomplete.ErrCode) && b.api.Conn().Stats().Reconnects != reconnects:
@@ -150,5 +195,5 @@ func (b *Bucket) commit(ctx context.Context, ops []natskv.Op) error {
 		unknown = &failure{"the outcome of the commit is unknown", ErrUnknownOutcome, err}
 		return nil
 	})
-	return cmp.Or(unknown, err)
+	return revision, cmp.Or(unknown, err)
 }

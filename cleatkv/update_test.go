@@ -6,7 +6,9 @@ import (
 	"io"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -37,7 +39,11 @@ func TestEveryReadIsChecked(t *testing.T) {
 			}
 			return end(tx)
 		})
-		if runs != len(keys)+1 || err != map[string]error{"error": io.EOF}[name] {
+		want := 2 // Without writes, the second run reads a snapshot.
+		if name == "write" {
+			want = len(keys) + 1
+		}
+		if runs != want || err != map[string]error{"error": io.EOF}[name] {
 			t.Errorf("%s: %d runs ended with %v", name, runs, err)
 		}
 	}
@@ -170,5 +176,130 @@ func TestSlowReaderDoesNotStarve(t *testing.T) {
 	}))
 	if r.get("n0") != "101" || r.get("n39") != "1" {
 		t.Errorf("the counters are %s and %s", r.get("n0"), r.get("n39"))
+	}
+}
+
+// A transfer follows each read of the first account, so only a snapshot gives the right sum.
+func TestReadOnlyTransactionRunsTwice(t *testing.T) {
+	r := newRig(t, `no_auth_user: admin
+		authorization { users: [{user: admin, password: p},
+			{user: granted, password: p, kv: [{bucket: B, keys: ["n.>"], allow: [read]}]},
+			{user: single, password: p, permissions: {publish: {deny: "$JS.API.DIRECT.GET.KV_B"}}}] }`, jetstream.KeyValueConfig{})
+	const keys, transfers = 1024, 3
+	for user, want := range map[string]int{"admin": 2, "granted": 2, "single": transfers + 1} {
+		runs, sum := 0, 0
+		check(must(cleatkv.Open(r.ctx, r.connect(nats.UserInfo(user, "p")), "B")).Update(r.ctx, func(tx *cleatkv.Tx) error {
+			runs, sum = runs+1, 0
+			for i := range keys {
+				if value, err := tx.Get(fmt.Sprint("n.", i)); err == nil {
+					sum += must(strconv.Atoi(string(value)))
+				}
+				if i == 0 && runs <= transfers {
+					check(r.b.Update(r.ctx, func(tx *cleatkv.Tx) error { must(tx.Add("n.0", -1)); return errorOf(tx.Add("n.9", 1)) }))
+				}
+			}
+			return nil
+		}))
+		if runs != want || sum != 0 {
+			t.Errorf("%s: the sum is %d after %d runs, want 0 after %d", user, sum, runs, want)
+		}
+	}
+}
+
+func TestRevisions(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	got := []uint64{must(r.b.Commit(r.ctx, putting("a"))), must(r.b.Commit(r.ctx, putting("b", "c")))}
+	read := must(r.b.Commit(r.ctx, func(tx *cleatkv.Tx) error {
+		r.is(errorOf(tx.Revision("missing")), cleatkv.ErrNotFound)
+		got = append(got, must(tx.Revision("b")), must(tx.Revision("a")))
+		return nil
+	}))
+	if !slices.Equal(got, []uint64{1, 3, 2, 1}) || read != 2 {
+		t.Errorf("the revisions are %v and %d", got, read)
+	}
+}
+
+func TestBatchesOfOneConnectionAreContiguous(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	sub := must(r.nc.SubscribeSync("$KV.B.>"))
+	const batches = 200
+	keys := strings.Fields("a b c d e f g h")
+	r.is(r.b.Update(r.ctx, func(tx *cleatkv.Tx) error { tx.Put("a", nil); tx.Put("b", make([]byte, 2<<20)); return nil }), nil)
+	buckets := []*cleatkv.Bucket{r.b, must(cleatkv.Open(r.ctx, must(jetstream.New(r.nc, jetstream.WithDefaultTimeout(time.Minute))), "B"))}
+	var group sync.WaitGroup
+	defer group.Wait()
+	r.link.deaf.Lock() // No batch may wait for the reply to another.
+	for i := range batches {
+		group.Go(func() { check(buckets[i%2].Update(r.ctx, putting(keys...))) })
+	}
+	r.until("all batches are stored", func() bool {
+		return must(r.js.Stream(r.ctx, "KV_B")).CachedInfo().State.LastSeq == uint64(batches*len(keys))
+	})
+	r.link.deaf.Unlock()
+	for i := range batches * len(keys) {
+		if m := must(sub.NextMsgWithContext(r.ctx)); m.Subject != "$KV.B."+keys[i%len(keys)] {
+			t.Fatalf("message %d is for %s", i, m.Subject)
+		}
+	}
+}
+
+func TestBatchSlots(t *testing.T) {
+	r := newRig(t, `no_auth_user: admin
+		authorization { users: [{user: admin, password: p}, {user: app, password: p}] }`, jetstream.KeyValueConfig{})
+	member := func(id any, sequence string, more ...string) *nats.Msg {
+		m := &nats.Msg{Subject: "$KV.B.k", Header: nats.Header{"Nats-Batch-Id": {fmt.Sprint(id)}, "Nats-Batch-Sequence": {sequence}}}
+		for field := range slices.Chunk(more, 2) {
+			m.Header.Set(field[0], field[1])
+		}
+		return m
+	}
+	commit := func(nc *nats.Conn, id any) string {
+		return string(must(nc.RequestMsgWithContext(r.ctx, member(id, "2", "Nats-Batch-Commit", "1"))).Data)
+	}
+	transact := func(nc *nats.Conn) string { check(nc.PublishMsg(member("new", "1"))); return commit(nc, "new") }
+	want := func(what, reply, text string) {
+		if !strings.Contains(reply, text) {
+			t.Errorf("%s: got %s, want %s", what, reply, text)
+		}
+	}
+	app, other := r.connect(nats.UserInfo("app", "p")).Conn(), r.connect(nats.UserInfo("app", "p")).Conn()
+	for id := range 60 {
+		check(app.PublishMsg(member(id, "1", "Nats-Expected-Stream", "cleat.check", "Nats-Msg-Id", "invalid on a check")))
+	}
+	want("after failed batches", transact(app), `"count":2`)
+	want("the commit of a failed batch", commit(app, 59), "invalid condition")
+	for id := range 50 {
+		check(app.PublishMsg(member(id, "1")))
+	}
+	want("beyond the user's slots", transact(app), "too many inflight")
+	want("another user", transact(r.nc), `"count":2`)
+	app.Close()
+	r.until("the closed connection's slots are free", func() bool { return strings.Contains(transact(other), `"count":2`) })
+}
+
+func TestAbsentOnASingleWrite(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	create := &nats.Msg{Subject: "$KV.B.k", Data: []byte("v"), Header: nats.Header{jetstream.ExpectedLastSubjSeqHeader: {"absent"}}}
+	for range 2 {
+		must(r.js.PublishMsg(r.ctx, create))
+		if _, err := r.js.PublishMsg(r.ctx, create); !errors.Is(err, jetstream.ErrKeyExists) || r.get("k") != "v" {
+			t.Errorf("the second write ended with %v", err)
+		}
+		check(r.kv.Delete(r.ctx, "k"))
+	}
+}
+
+func TestUpdateWithTheContextOfALostLock(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	for key, end := range map[string]func(*cleatkv.Tx) error{
+		"write": putting("out"), "nothing": putting(), "read": func(tx *cleatkv.Tx) error { return errorOf(tx.Get("out")) },
+	} {
+		lock := must(r.b.Lock(r.ctx, key))
+		r.is(r.b.Update(lock.Context(), func(tx *cleatkv.Tx) error {
+			check(r.kv.Delete(r.ctx, key))
+			<-lock.Context().Done()
+			return end(tx)
+		}, lock.Fence()), cleatkv.ErrLost)
+		r.is(lock.Unlock(), cleatkv.ErrLost)
 	}
 }

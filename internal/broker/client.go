@@ -156,6 +156,13 @@ func (c *Client) Bind(a *Account, id Identity, t Traits) (ended []*Sub) {
 	return ended
 }
 
+// Closed reports whether Close has been called.
+func (c *Client) Closed() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.gone
+}
+
 // Close ends all subscriptions. The output is not touched: see Finish and Kill.
 func (c *Client) Close() {
 	c.mu.Lock()

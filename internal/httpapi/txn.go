@@ -3,6 +3,7 @@ package httpapi
 import (
 	"context"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -22,14 +23,25 @@ const txnBytesMax = 4 << 20
 
 // step is one operation of a transaction's request.
 type step struct {
-	Op       string  `json:"op"`
-	Key      string  `json:"key"`
-	Value    *string `json:"value"`
-	Encoding string  `json:"encoding"`
-	Revision *uint64 `json:"revision"`
-	Absent   bool    `json:"absent"`
-	TTL      *string `json:"ttl"`
-	Lease    *string `json:"lease"`
+	Op       string           `json:"op"`
+	Key      string           `json:"key"`
+	Value    *string          `json:"value"`
+	Encoding string           `json:"encoding"`
+	Revision notNull[*uint64] `json:"revision"`
+	Absent   notNull[bool]    `json:"absent"`
+	TTL      *string          `json:"ttl"`
+	Lease    *string          `json:"lease"`
+}
+
+// notNull is a condition of a step. It may be omitted but not null, because JavaScript encodes a number that it failed
+// to parse as null, and the write would then be unconditional.
+type notNull[T any] struct{ value T }
+
+func (n *notNull[T]) UnmarshalJSON(text []byte) error {
+	if string(text) == "null" {
+		return errors.New("revision and absent must not be null: omit them to write without a condition")
+	}
+	return json.Unmarshal(text, &n.value)
 }
 
 type txnRecord struct {
@@ -95,7 +107,7 @@ func (c *call) readTxn() (ops []natskv.Op, changes int, err error) {
 	written := make(map[string]bool)
 	for i, s := range request.Steps {
 		op, err := c.convert(&s, common)
-		if err == nil && written[s.Key] && (s.Revision != nil || s.Absent) {
+		if err == nil && written[s.Key] && (op.Revision != nil || op.Absent) {
 			err = fmt.Errorf("an earlier step changes key %s, so this one cannot have a condition", s.Key)
 		}
 		if err != nil {
@@ -112,7 +124,7 @@ func (c *call) readTxn() (ops []natskv.Op, changes int, err error) {
 // convert validates a step. A write gets a copy of the common header.
 func (c *call) convert(s *step, common nats.Header) (op natskv.Op, err error) {
 	operation, writes := writeOps[s.Op]
-	op = natskv.Op{Key: s.Key, Operation: operation, CheckOnly: !writes, Revision: s.Revision, Absent: s.Absent}
+	op = natskv.Op{Key: s.Key, Operation: operation, CheckOnly: !writes, Revision: s.Revision.value, Absent: s.Absent.value}
 	if writes {
 		op.Header = maps.Clone(common)
 	}
@@ -121,7 +133,7 @@ func (c *call) convert(s *step, common nats.Header) (op natskv.Op, err error) {
 		return op, fmt.Errorf("unknown op %q: use put, delete, purge or check", s.Op)
 	case !kv.ValidKey(s.Key):
 		return op, invalidKey(s.Key)
-	case s.Revision != nil && s.Absent, !writes && s.Revision == nil && !s.Absent:
+	case op.Revision != nil && op.Absent, !writes && op.Revision == nil && !op.Absent:
 		return op, errors.New("set either revision or absent")
 	case s.Op != "put" && (s.Value != nil || s.Encoding != "" || s.TTL != nil || s.Lease != nil):
 		return op, errors.New("only a put has a value, an encoding, a ttl or a lease")

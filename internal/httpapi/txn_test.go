@@ -30,7 +30,7 @@ func TestTransactions(t *testing.T) {
 	for _, bad := range []string{
 		"check a", "put a", "get a", "delete a.*", `delete a "value":"1"`, `delete a "revison":1`, `check b "revision":4`,
 		`check a "revision":1,"absent":true`, `put a "value":"?","encoding":"base64"`, `put a "value":"","ttl":"5s"`,
-		`put a "value":"","lease":""`, "put a \"value\":\"\xff\"",
+		`delete a "revision":null`, `delete a "absent":null`, `put a "value":"","lease":""`, "put a \"value\":\"\xff\"",
 	} {
 		s.want(400, "", txn("delete b", bad))
 	}

@@ -133,7 +133,11 @@ func (b *Bucket) message(e *Entry, expected *uint64) *nats.Msg {
 func (b *Bucket) publish(ctx context.Context, m *nats.Msg) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.js.Timeout())
 	defer cancel()
-	reply, err := b.js.conn.requestQuick(ctx, m)
+	return b.acknowledged(b.js.conn.requestQuick(ctx, m))
+}
+
+// acknowledged returns the revision in the reply to a write.
+func (b *Bucket) acknowledged(reply *nats.Msg, err error) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}

@@ -90,12 +90,35 @@ func (c *Conn) requestQuick(ctx context.Context, m *nats.Msg) (*nats.Msg, error)
 	if attempts, ok := ctx.Value(attemptsKey{}).(*Attempts); ok {
 		return attempts.request(ctx, m)
 	}
-	w := c.await(ctx, SharedInbox, []string{m.Subject})
+	return c.requestThen(ctx, m, func() {})
+}
+
+// requestThen sends a quick request once. If it gets to publish the request, it calls sent before it waits.
+func (c *Conn) requestThen(ctx context.Context, m *nats.Msg, sent func()) (*nats.Msg, error) {
+	w := c.awaitQuick(ctx, SharedInbox, m.Subject)
 	defer w.end()
-	if c.IsConnected() && c.Stats().Reconnects == w.reconnects { // Otherwise it goes to the next server.
+	return c.Conn.RequestMsgWithContext(sentContext{w, sent}, m)
+}
+
+// sentContext detects the moment between a request's publish and its wait, for which nats.go has no hook: it calls Done
+// only when it starts to wait.
+type sentContext struct {
+	context.Context
+	sent func()
+}
+
+func (c sentContext) Done() <-chan struct{} {
+	c.sent()
+	return c.Context.Done()
+}
+
+// awaitQuick returns a wait that also ends soon after a reconnect.
+func (c *Conn) awaitQuick(ctx context.Context, inbox, subject string) *wait {
+	w := c.await(ctx, inbox, []string{subject})
+	if c.IsConnected() && c.Stats().Reconnects == w.reconnects { // Otherwise the request goes to the next server.
 		w.quick.Store(true)
 	}
-	return c.Conn.RequestMsgWithContext(w, m)
+	return w
 }
 
 // Request is RequestWithContext with a timeout.

@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"sync"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -141,7 +143,17 @@ func (b *Bucket) commit(ctx context.Context, batch []member) (revision uint64, e
 			largest = &PartsError{Key: op.Key, Size: len(op.Value)}
 		}
 	}
-	revision, err = reroute(ctx, b.js, writesKey, func() (uint64, error) { return b.sendBatch(ctx, messages) })
+	for _, m := range messages { // nats.go would refuse it only after the batch has taken a slot on the server.
+		if limit := b.Conn().MaxPayload(); int64(m.Size()-len(m.Subject)) > limit {
+			return 0, nats.ErrMaxPayload
+		}
+	}
+	// Other connections of the same user may have all its slots for a moment.
+	crowded := func(err error) bool { return HasCode(err, api.ErrAtomicTooManyInflight.ErrCode) }
+	_ = Retry{While: crowded, Until: time.Now().Add(b.js.Timeout())}.Do(ctx, func() error { // err stays definite if ctx ends.
+		revision, err = reroute(ctx, b.js, writesKey, func() (uint64, error) { return b.sendBatch(ctx, messages) })
+		return err
+	})
 	if largest != nil && Answered(err) {
 		largest.Err = err
 		return 0, largest
@@ -159,6 +171,10 @@ func (b *Bucket) Newest(ctx context.Context, key string) (*Entry, error) {
 	return e, err
 }
 
+// batchTurn is held while a batch is published. A connection therefore has one open batch on the server, however many
+// goroutines commit.
+type batchTurn struct{ sync.Mutex }
+
 // sendBatch publishes the messages of an atomic batch, and returns the revision of the last one.
 func (b *Bucket) sendBatch(ctx context.Context, messages []*nats.Msg) (uint64, error) {
 	var subjects []string
@@ -167,15 +183,33 @@ func (b *Bucket) sendBatch(ctx context.Context, messages []*nats.Msg) (uint64, e
 	}
 	w := b.js.conn.await(ctx, SharedInbox, subjects)
 	defer w.end()
-	last := len(messages) - 1
+	turn := Shared[batchTurn](b.Conn())
+	turn.Lock()
+	endTurn := sync.OnceFunc(turn.Unlock)
+	defer endTurn()
+	last, sent := len(messages)-1, false
 	for _, m := range messages[:last] {
 		if err := b.Conn().PublishMsg(m); err != nil {
 			return 0, err
 		}
 	}
-	revision, err := b.publish(w, messages[last])
+	ctx, cancel := context.WithTimeout(w, b.js.Timeout())
+	defer cancel()
+	revision, err := b.acknowledged(b.js.conn.requestThen(ctx, messages[last], func() { sent = true; endTurn() }))
 	if HasCode(err, api.ErrAtomicIncomplete.ErrCode) { // The stream never saw a denied member.
-		err = cmp.Or(w.denied(), err)
+		return 0, cmp.Or(w.denied(), err)
+	}
+	if last > 0 && (!sent || Denied(err)) {
+		b.abandon(messages[0])
 	}
 	return revision, err
+}
+
+// abandon frees the slot of a batch whose commit has not reached the stream. It sends a message that is out of sequence,
+// and that no server would store.
+func (b *Bucket) abandon(first *nats.Msg) {
+	_ = b.Conn().PublishMsg(&nats.Msg{Subject: first.Subject, Header: nats.Header{ // Otherwise the batch times out.
+		header.BatchID: first.Header[header.BatchID], header.BatchSequence: {"0"}, header.BatchCommit: {"1"},
+		header.ExpectedStream: {api.CheckOnly},
+	}})
 }

@@ -15,8 +15,9 @@ type pool struct {
 
 // Share is one account's use of a server-wide pool.
 type Share struct {
-	pool *pool
-	held int64
+	pool  *pool
+	held  int64
+	users map[string]int64 // the part of held that TakeFor has reserved
 }
 
 // Take reserves n units, and reports whether they were within the account's share.
@@ -28,6 +29,33 @@ func (s *Share) Take(n int64) bool {
 	}
 	s.held, s.pool.total = s.held+n, s.pool.total+n
 	return true
+}
+
+// TakeFor is Take for one of the account's users, who must leave a sixteenth of its own usage free for the others.
+func (s *Share) TakeFor(user string, n int64) bool {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	if s.held+n > s.pool.minimum && !s.fits(n+s.users[user]/16) {
+		return false
+	}
+	if s.users == nil {
+		s.users = make(map[string]int64)
+	}
+	s.users[user] += n
+	s.held, s.pool.total = s.held+n, s.pool.total+n
+	return true
+}
+
+// ReturnFor frees units that TakeFor has reserved.
+func (s *Share) ReturnFor(user string, n int64) {
+	s.Add(-n)
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	if left := s.users[user] - n; left > 0 {
+		s.users[user] = left
+	} else {
+		delete(s.users, user)
+	}
 }
 
 // Fits reports whether Take would succeed.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -21,6 +20,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/encrypt"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // The AWS SDK resolves profiles, roles and endpoints, so that they behave as in the AWS CLI. The requests go through
@@ -28,7 +28,7 @@ import (
 
 const credentialsWait = time.Minute
 
-var errNoCredentials = errors.New("no usable AWS credentials")
+var errNoCredentials = &natskv.Kind{Class: natskv.ClassDenied, Text: "no usable AWS credentials"}
 
 func openS3(location string, o TargetOptions) (Target, error) {
 	bucket, prefix, _ := strings.Cut(location, "/")

@@ -21,7 +21,7 @@ const (
 	batchMembersMax = 1000
 	batchBodyMax    = 16 << 20 // of the messages that an atomic or fast batch has not proposed yet
 	batchIDMax      = 64
-	batchesMax      = 50 // open batches per stream
+	batchesMax      = 50 // open batches per stream and user
 	batchIdleFor    = 10 * time.Second
 )
 
@@ -42,12 +42,15 @@ func batchKeyOf(m *broker.Msg, id string) batchKey {
 type atomicBatches struct {
 	h *Handler
 
-	mu  sync.Mutex
-	all map[batchKey]*atomicBatch
+	mu     sync.Mutex
+	all    map[batchKey]*atomicBatch
+	failed failedBatches
 }
 
 // atomicBatch is one open batch.
 type atomicBatch struct {
+	user    string
+	sender  *broker.Client // of the latest message; nil for the server itself
 	body    batchBody
 	members uint64
 	held    int64 // bytes taken from the account's BatchBytes
@@ -59,11 +62,26 @@ type atomicBatch struct {
 	txn     bool // see Handler.transacts
 	checks  batchBody
 	checked uint64 // checks have a batch sequence, but do not count as members
+}
 
-	// failed is the error of a rejected message that had no reply subject, so the publisher could not be told. The
-	// batch is then emptied, and is kept only to return this error to the next message with a reply subject, usually
-	// the commit.
-	failed *api.Error
+// failedBatches remembers why batches failed at a message without a reply subject, until a later message, usually the
+// commit, can return the cause. It forgets the oldest causes first, and those batches are reported as incomplete.
+type failedBatches struct{ recent, older map[batchKey]*api.Error }
+
+func (f *failedBatches) add(key batchKey, cause *api.Error) {
+	const generation = 512
+	if f.recent == nil || len(f.recent) == generation {
+		f.recent, f.older = make(map[batchKey]*api.Error), f.recent
+	}
+	f.recent[key] = cause
+}
+
+// take returns and forgets the cause of a batch's failure, or nil.
+func (f *failedBatches) take(key batchKey) *api.Error {
+	cause := cmp.Or(f.recent[key], f.older[key])
+	delete(f.recent, key)
+	delete(f.older, key)
+	return cause
 }
 
 // batchPieceBytes is the usual size of a piece of a batchBody.
@@ -114,52 +132,47 @@ func (b *atomicBatches) take(m *broker.Msg, h *stream.Header, why *api.Error) {
 // message is refused. The why parameter is the error from Handler.admit, if any. The last result reports whether this
 // message caused the batch to be abandoned.
 func (b *atomicBatches) add(m *broker.Msg, h *stream.Header, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
-	at, refused := positionOf(m.Header)
-	commit := string(header.Get(m.Header, header.BatchCommit))
-	switch {
-	case len(id) > batchIDMax:
+	if len(id) > batchIDMax {
 		return nil, api.ErrAtomicInvalidID, false
-	case refused != nil:
-		return nil, refused, false
 	}
-	key := batchKeyOf(m, id)
+	key, commit := batchKeyOf(m, id), string(header.Get(m.Header, header.BatchCommit))
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	one, refused := b.find(key, at)
-	if refused != nil {
-		return nil, refused, false
+	one := b.all[key]
+	at, refused := positionOf(m.Header)
+	if refused == nil && one == nil {
+		one, refused = b.open(key, at)
 	}
-	// An "eob" message ends the batch without being stored.
-	last := commit != "" || m.Reply != ""
-	if one.failed != nil {
-		if last {
-			b.drop(key)
+	if refused == nil {
+		refused = b.extend(one, m, h, at, commit, why)
+	}
+	switch {
+	case refused != nil:
+		if b.drop(key); commit == "" && m.Reply == "" {
+			b.failed.add(key, refused)
 		}
-		return nil, one.failed, false
-	}
-	isCheck := one.txn && string(h.ExpectedStream) == api.CheckOnly
-	if refused = cmp.Or(one.checkGrants(m, at), one.admit(m, at, commit, isCheck), b.h.opts.CheckLevel(m)); refused == nil && commit != "eob" {
-		if refused = why; refused == nil && isCheck {
-			refused = b.addCheck(one, m, h, at)
-		} else if refused == nil {
-			refused = b.addWrite(one, m, at, commit)
-		}
-		if refused != nil && !last {
-			b.h.opts.Tenant.BatchBytes.Add(-one.held)
-			*one = atomicBatch{idle: one.idle, failed: refused}
-			return nil, refused, true
-		}
-	}
-	if refused != nil {
-		b.drop(key)
-		return nil, refused, true
-	}
-	if commit == "" {
+		return nil, refused, one != nil
+	case commit == "":
+		one.sender = m.Client
 		one.idle.Reset(batchIdleFor)
 		return nil, nil, false
 	}
 	b.drop(key)
 	return one, nil, false
+}
+
+// extend validates a message and appends it to its batch.
+func (b *atomicBatches) extend(one *atomicBatch, m *broker.Msg, h *stream.Header, at position, commit string, why *api.Error) *api.Error {
+	isCheck := one.txn && string(h.ExpectedStream) == api.CheckOnly
+	switch refused := cmp.Or(one.checkGrants(m, at), one.admit(m, at, commit, isCheck), b.h.opts.CheckLevel(m)); {
+	case refused != nil, commit == "eob": // An "eob" message ends the batch without being stored.
+		return refused
+	case why != nil:
+		return why
+	case isCheck:
+		return b.addCheck(one, m, h, at)
+	}
+	return b.addWrite(one, m, at, commit)
 }
 
 // addWrite appends a message, or a part of one, to its batch.
@@ -186,41 +199,34 @@ func (b *atomicBatches) addWrite(one *atomicBatch, m *broker.Msg, at position, c
 
 // hold reserves buffer space until the batch is complete.
 func (b *atomicBatches) hold(one *atomicBatch, bytes int) *api.Error {
-	if !b.h.opts.Tenant.BatchBytes.Take(int64(bytes)) {
+	if !b.h.opts.Tenant.BatchBytes.TakeFor(one.user, int64(bytes)) {
 		return api.ErrAtomicTooManyInflight
 	}
 	one.held += int64(bytes)
 	return nil
 }
 
-// find returns the batch of a message. The first message creates it.
-func (b *atomicBatches) find(key batchKey, at position) (*atomicBatch, *api.Error) {
-	if one := b.all[key]; one != nil {
-		if one.failed == nil || at.member != 1 || at.offset != 0 {
-			return one, nil
-		}
-		b.drop(key) // The client starts over.
-	}
-	switch {
+// open starts a batch. If the message is not a first one, it returns the reason why its batch is not open.
+func (b *atomicBatches) open(key batchKey, at position) (*atomicBatch, *api.Error) {
+	switch cause := b.failed.take(key); {
+	case cause != nil && (at.member != 1 || at.offset != 0):
+		return nil, cause
 	case at.member > batchMembersMax:
 		return nil, api.ErrAtomicTooLarge.With(batchMembersMax)
 	case at.member != 1:
 		return nil, api.ErrAtomicIncomplete
-	case len(b.all) >= batchesMax:
-		return nil, api.ErrAtomicTooManyInflight
-	case !b.h.opts.Tenant.AtomicBatches.Take(1):
+	case !b.makeRoom(key), !b.h.opts.Tenant.AtomicBatches.TakeFor(key.user, 1):
 		return nil, api.ErrAtomicTooManyInflight
 	}
-	one := &atomicBatch{txn: b.h.transacts()}
+	one := &atomicBatch{user: key.user, txn: b.h.transacts()}
 	one.idle = time.AfterFunc(batchIdleFor, func() {
 		b.mu.Lock()
 		late := b.all[key] == one
 		if late {
 			b.drop(key)
 		}
-		advise := late && one.failed == nil
 		b.mu.Unlock()
-		if advise {
+		if late {
 			b.h.adviseAbandoned(key.id, "timeout")
 		}
 	})
@@ -229,6 +235,31 @@ func (b *atomicBatches) find(key batchKey, at position) (*atomicBatch, *api.Erro
 	}
 	b.all[key] = one
 	return one, nil
+}
+
+// makeRoom reports whether a user may open another batch. A client may continue a batch after a reconnect, so those of
+// closed connections are dropped only when the user needs their slots.
+func (b *atomicBatches) makeRoom(key batchKey) bool {
+	if len(b.all) < batchesMax {
+		return true
+	}
+	var own []batchKey
+	for other := range b.all { // order: they are only counted and filtered
+		if other.account == key.account && other.user == key.user {
+			own = append(own, other)
+		}
+	}
+	if len(own) < batchesMax {
+		return true
+	}
+	freed := false
+	for _, other := range own {
+		if sender := b.all[other].sender; sender != nil && sender.Closed() {
+			b.drop(other)
+			freed = true
+		}
+	}
+	return freed
 }
 
 // admit returns an error if a message is out of order, has an invalid commit header, or makes the batch too large.
@@ -264,8 +295,8 @@ func (b *atomicBatches) drop(key batchKey) {
 	if one := b.all[key]; one != nil {
 		one.idle.Stop()
 		delete(b.all, key)
-		b.h.opts.Tenant.AtomicBatches.Add(-1)
-		b.h.opts.Tenant.BatchBytes.Add(-one.held)
+		b.h.opts.Tenant.AtomicBatches.ReturnFor(one.user, 1)
+		b.h.opts.Tenant.BatchBytes.ReturnFor(one.user, one.held)
 	}
 }
 

@@ -15,6 +15,19 @@ import (
 // nats-server, which refuses checks and api.Absent.
 func (g *Handler) transacts() bool { return g.bucket && g.opts.Understands(meta.FormatConditions) }
 
+// create proposes a single write with the condition api.Absent as a transaction, because only that command understands
+// the condition.
+func (g *Handler) create(m *broker.Msg, w *publishWaiter) {
+	switch {
+	case !g.transacts():
+		w.Done(nil, api.ErrConditionInvalid.With(api.Absent+" needs cluster format 12: upgrade all servers and finalize the upgrade"))
+	case !g.stream.Fits(proposalOf(m), 0):
+		w.Done(nil, api.ErrAccountResourcesExceeded)
+	default:
+		g.stream.Propose(stream.EncodeTxn(nil, [][]byte{stream.AppendMember(nil, m.Subject, m.Header, m.Data)}), w)
+	}
+}
+
 // check is a message of an atomic batch that stores nothing; see api.CheckOnly.
 type check struct {
 	subject   string

@@ -177,6 +177,10 @@ func (g *Handler) publish(m *broker.Msg) {
 		return
 	}
 	w.work = g.writes.Add(m.Out, len(m.Header)+len(m.Data))
+	if g.bucket && string(h.ExpectedSubjectSeq) == api.Absent && len(h.BatchID) == 0 {
+		g.create(m, w)
+		return
+	}
 	g.stream.Publish(proposalOf(m), w)
 }
 
