@@ -92,7 +92,7 @@ const policy = `
 	sys/durable < cluster/losses < cluster/host, cli/inspect;
 	wal, stream, ENGINES < cli/inspect;
 	natskv, config < cli;
-	cli, deploy < cli/setup < cmd/cleat;
+	cli, deploy, monitor < cli/setup < cmd/cleat;
 	kv, sys/escape < cli/keyfile;
 	cli, cli/keyfile, jetstream/backup < cli/kvclient < cli/adopt;
 	sys/child < cli/adopt;

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -17,22 +18,32 @@ import (
 func newInitCommand() *cobra.Command {
 	var o setup.Options
 	var env []string
+	var check bool
 	cmd := &cobra.Command{
 		Use:         "init DIRECTORY --hosts HOST,HOST,HOST [--backup TARGET]",
 		Annotations: offline,
 		Short:       "Generate the files of a production cluster",
 		Long: `Writes a certificate authority, users, client contexts, a Prometheus configuration and a directory for each host into
-DIRECTORY, whose name becomes the cluster's name. It connects to nothing, and prints the remaining steps.
+DIRECTORY, whose name becomes the cluster's name. It connects to nothing: DIRECTORY/apply.sh installs the files over ssh.
 
-Run it again to add or remove hosts, or to copy your edits of users.conf and backup.env to the hosts' directories. A run
-that changes no host renews the servers' certificates. Keys, passwords and edited files are never overwritten.`,
+Run it again to change hosts, users or passwords, or to copy your edits of users.conf and backup.env to the hosts'
+directories. A run that changes no host or user renews the servers' certificates. Your edits are kept.`,
 		Example: `  cleat init prod --hosts n1.example.com,n2.example.com,n3.example.com --backup s3://backups/prod
   cleat init prod --backup-env AWS_ACCESS_KEY_ID --backup-env AWS_SECRET_ACCESS_KEY
   cleat init prod --hosts n4.example.com,n5.example.com
+  cleat init prod --add-user shop --grant read+write:orders --grant 'read:config:shop.>'
+  cleat init prod --rotate-password shop
+  cleat init prod --names kv.example.com
   cleat init prod`,
 		Args: cli.Args("DIRECTORY"),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if check {
+			if cmd.Flags().NFlag() > 1 {
+				return cli.Usagef("--check changes nothing, so it takes no other flags")
+			}
+			return setup.Check(args[0], time.Now())
+		}
 		o.BackupEnv = make(map[string]string)
 		for _, variable := range env {
 			name, value, ok := strings.Cut(variable, "=")
@@ -55,7 +66,20 @@ that changes no host renews the servers' certificates. Keys, passwords and edite
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&o.Hosts, "hosts", nil, "add these `HOSTS`: DNS names or IP addresses, separated by commas")
-	f.StringSliceVar(&o.Remove, "remove", nil, "drop these `HOSTS` from the files, after \"cleat cluster remove\"")
+	f.StringSliceVar(&o.Remove, "remove", nil, "drop these `HOSTS` and lock them out, after \"cleat cluster remove\"")
+	f.StringSliceVar(&o.Names, "names", nil, "add these `NAMES` or addresses to every certificate, such as a load balancer's")
+	f.StringSliceVar(&o.RemoveNames, "remove-names", nil, "drop these `NAMES` from the certificates")
+	f.Func("add-user", "add the `USER` with a password and a context, or replace its grants", func(user string) error {
+		if o.AddUser != "" {
+			return errors.New("add one user at a time")
+		}
+		o.AddUser = user
+		return nil
+	})
+	f.StringArrayVar(&o.Grants, "grant", nil, "allow the added user `ACTIONS:BUCKET[:KEYS]`; join read, write and admin with + (repeatable)")
+	f.StringSliceVar(&o.RemoveUsers, "remove-user", nil, "remove these `USERS`")
+	f.StringSliceVar(&o.Rotate, "rotate-password", nil, "give these `USERS` new passwords")
+	f.BoolVar(&check, "check", false, "change nothing, and fail if the hosts' directories are out of date")
 	f.StringVar(&o.Backup, "backup", "", "back up continuously to `TARGET`: s3://BUCKET/PREFIX, or a directory that all hosts share")
 	f.StringArrayVar(&env, "backup-env", nil, "give the backup this `VARIABLE` of your environment, or NAME=VALUE (repeatable)")
 	f.IntVar(&o.Port, "port", 0, "client `PORT`; routes use PORT+2000, and monitoring PORT+4000 (default 4222)")
@@ -75,19 +99,18 @@ func printSetupSteps(w io.Writer, dir string, r *setup.Result) {
 			fmt.Fprintf(w, "Added %s as server %s.\n", h.Address, h.Name)
 		}
 	}
+	for _, change := range r.Changes {
+		fmt.Fprintln(w, change)
+	}
 	if !r.Renewed.IsZero() {
 		fmt.Fprintf(w, "Renewed the certificates until %s.\n", r.Renewed.Format(time.DateOnly))
 	}
-	fmt.Fprint(w, "\n1. Copy each host's directory to it, and install it. The hosts need the cleat package.\n\n")
-	for _, h := range r.Hosts {
-		target := cli.Words(strings.TrimSuffix(h.At(0), "0")) // scp needs brackets around an IPv6 address.
-		fmt.Fprintf(w, "     scp -r %s %s && ssh -t %s sudo sh %[3]s/install.sh%s\n", in(h.Address), target, h.Address, flag)
+	fmt.Fprintf(w, "\nInstall it on the hosts, which need the cleat package, ssh and sudo:\n\n    sh %s%s\n", in("apply.sh"), flag)
+	if r.First {
+		fmt.Fprintf(w, "\nThen give Prometheus the files in %s, and create buckets with --context %s.\n", in("prometheus"), in(setup.Context("app")))
+	} else {
+		fmt.Fprint(w, "\nIf the cluster has never been started, add --new-cluster.\n")
 	}
-	if !r.First {
-		fmt.Fprint(w, "\n   If the cluster has never been started, add --new-cluster to each line.\n")
-	}
-	fmt.Fprintf(w, "\n2. Check the cluster:\n\n     cleat cluster check --servers %d --context %s\n", len(r.Hosts), in(setup.Context("admin")))
-	fmt.Fprintf(w, "\n3. Give Prometheus the files in %s. Use buckets with --context %s.\n", in("prometheus"), in(setup.Context("app")))
 	if r.First && r.Backup != "" && !r.BackupDir() && len(r.BackupEnv) == 0 {
 		fmt.Fprint(w, "\nThe backup uses the hosts' instance role. For access keys or another endpoint, run again with --backup-env.\n")
 	}

@@ -174,6 +174,8 @@ func serverMain(exe string, args []string) int {
 		return fail(exe, sendSignal(exe, f.Signal))
 	case f.TestReload != "" && !f.Check:
 		return fail(exe, errors.New("--test_reload needs -t and the current configuration: -t -c CURRENT --test_reload NEW"))
+	case f.Probe != "" && (f.Check || f.NewCluster):
+		return fail(exe, errors.New("--probe cannot be combined with -t or --new-cluster"))
 	case f.NewCluster && f.Check:
 		return fail(exe, errors.New("--new-cluster cannot be combined with -t"))
 	case f.Check && f.ConfigFile == "":
@@ -187,6 +189,8 @@ func serverMain(exe string, args []string) int {
 	switch {
 	case f.TestReload != "":
 		return testReload(exe, *f, c)
+	case f.Probe != "":
+		return probeServer(exe, f.Probe, c)
 	case f.Check:
 		return checked(exe, c)
 	case f.NewCluster:

@@ -38,6 +38,7 @@ Server:
     -c, --config <file>              Configuration file
     -t                               Check the configuration and exit
         --test_reload <file>         With -t, check that a reload could apply this file; exit with 3 if it needs a restart
+        --probe <config|health>      Check that the server on this host uses this configuration, or is healthy, and exit
     -sl, --signal <signal>[=<pid>]   Send a signal to a running server: ldm, stop, quit, term, reopen, reload.
                                      <pid> is a process id, a pid file, or an id prefix followed by *
         --client_advertise <string>  Address to advertise to clients instead of the listen address

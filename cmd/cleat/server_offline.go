@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/setup"
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/node"
@@ -31,6 +32,23 @@ func testReload(exe string, f config.Flags, c *config.Config) int {
 		fmt.Fprintf(cli.Stderr, "%s: configuration file %s can be reloaded\n", exe, next.File)
 	}
 	return code
+}
+
+// probeServer implements --probe. install.sh depends on its exit codes.
+func probeServer(exe, what string, c *config.Config) int {
+	probe := setup.ProbeConfig
+	if what == "health" {
+		probe = setup.ProbeHealth
+	}
+	err := probe(c)
+	switch code := fail(exe, err); {
+	case errors.Is(err, setup.ErrReloadRejected):
+		return exitNeedsRestart
+	case errors.Is(err, setup.ErrNoMonitor):
+		return cli.ExitUsage
+	default:
+		return code
+	}
 }
 
 // prepareNewCluster implements --new-cluster. It starts no server, so the flag cannot stay in a service's command line,

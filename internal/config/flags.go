@@ -21,6 +21,7 @@ type Flags struct {
 	ConfigFile string
 	Check      bool   // check the configuration and exit
 	TestReload string // with Check: also check that this file could be reloaded
+	Probe      string // "config" or "health": ask the running server and exit
 	NewCluster bool   // prepare the data directory for a new cluster and exit
 	Signal     string // send this signal to a running server and exit
 	Version    bool
@@ -167,6 +168,10 @@ func (f *Flags) declare(fs *flag.FlagSet) {
 	direct(fs.StringVar, &f.Signal, "sl", "signal")
 	direct(fs.BoolVar, &f.Check, "t")
 	direct(fs.StringVar, &f.TestReload, "test_reload")
+	fs.Func("probe", "", func(s string) (err error) {
+		f.Probe, err = word("config", "health")(s)
+		return err
+	})
 	direct(fs.BoolVar, &f.NewCluster, "new-cluster")
 	direct(fs.BoolVar, &f.Version, "v", "version")
 	direct(fs.BoolVar, &f.HelpTLS, "help_tls")

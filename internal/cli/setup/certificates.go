@@ -13,7 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"path"
+	"slices"
 	"time"
 )
 
@@ -25,21 +25,29 @@ const (
 
 var errNoAuthorityKey = errors.New(authorityKeyFile + " is missing; put it back to issue certificates")
 
-// certificates issues a certificate to each host that lacks one. If renew is set, it also replaces those that it issued
-// earlier, with the same keys.
-func (g *generator) certificates(renew bool, now time.Time) error {
+// certificates issues a certificate to each host that lacks one, or whose names have changed. If renew is set, it also
+// replaces the others that it issued earlier. A host keeps its key.
+func (g *generator) certificates(o Options, renew bool, now time.Time) error {
 	ca, caErr := g.authority(now)
 	if caErr != nil && !errors.Is(caErr, errNoAuthorityKey) {
 		return cmp.Or(g.err, caErr)
 	}
+	renamed := len(o.Names)+len(o.RemoveNames) > 0
 	for _, h := range g.Hosts {
-		file, keyFile := path.Join(h.Address, "server.pem"), path.Join(h.Address, "server-key.pem")
+		file, current := h.file(certificateFile), g.certificate(h)
+		if current != nil && slices.Contains(g.Added, h) && slices.Contains(g.state.Revoked, pin(current)) && !g.edited(file) {
+			g.delete(h.file(keyFile)) // The removed host of the same name still has it.
+			g.delete(file)
+		}
 		_, exists := g.read(file)
-		_, hasKey := g.read(keyFile)
-		switch usable := exists && hasKey; {
+		_, hasKey := g.read(h.file(keyFile))
+		switch usable := exists && hasKey && !renamed; {
 		case usable && !renew:
 			continue
 		case g.edited(file):
+			if i := slices.IndexFunc(g.Names, func(name string) bool { return !covers(current, name) }); renamed && i >= 0 {
+				return fmt.Errorf("%s was replaced, and lacks the name %s; replace it again, or delete it to get a new one", file, g.Names[i])
+			}
 			g.warn("%s was not renewed, because it was replaced; delete it to get a new one", file)
 			continue
 		case usable && caErr != nil:
@@ -48,11 +56,14 @@ func (g *generator) certificates(renew bool, now time.Time) error {
 		case caErr != nil:
 			return caErr
 		}
-		key, err := g.key(keyFile)
+		if g.state.Pinned && !hasKey && !slices.Contains(g.Added, h) {
+			g.warn("%s has a new key, which the other hosts must learn; if it is down, name it last when you run apply.sh", h.Address)
+		}
+		key, err := g.key(h.file(keyFile))
 		if err != nil {
 			return cmp.Or(g.err, err)
 		}
-		template := serverTemplate(h, now, ca.Leaf.NotAfter)
+		template := g.serverTemplate(h, now, ca.Leaf.NotAfter)
 		der, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, key.Public(), ca.PrivateKey)
 		if err != nil {
 			return fmt.Errorf("issue %s: %w", file, err)
@@ -64,7 +75,27 @@ func (g *generator) certificates(renew bool, now time.Time) error {
 	return nil
 }
 
-func serverTemplate(h Host, now, limit time.Time) *x509.Certificate {
+// certificate returns a host's certificate, or nil.
+func (g *generator) certificate(h Host) *x509.Certificate {
+	text, _ := g.read(h.file(certificateFile))
+	if chain := parseCertificates(text); len(chain) > 0 {
+		return chain[0]
+	}
+	return nil
+}
+
+func parseCertificates(text []byte) (all []*x509.Certificate) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+func covers(c *x509.Certificate, name string) bool { return c != nil && c.VerifyHostname(name) == nil }
+
+func (g *generator) serverTemplate(h Host, now, limit time.Time) *x509.Certificate {
 	c := &x509.Certificate{
 		Subject:   pkix.Name{CommonName: h.Name},
 		NotBefore: now.Add(-backdate), NotAfter: now.AddDate(0, 0, serverDays),
@@ -74,10 +105,17 @@ func serverTemplate(h Host, now, limit time.Time) *x509.Certificate {
 	if c.NotAfter.After(limit) {
 		c.NotAfter = limit
 	}
-	if ip := net.ParseIP(h.Address); ip != nil {
-		c.IPAddresses = []net.IP{ip}
-	} else {
-		c.DNSNames = []string{h.Address}
+	names := append([]string{h.Address}, g.Names...)
+	if slices.ContainsFunc(names, func(name string) bool { return net.ParseIP(name) != nil }) {
+		names = append(names, "localhost") // The Node.js client verifies this name when it dials an IP address.
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		if ip := net.ParseIP(name); ip != nil {
+			c.IPAddresses = append(c.IPAddresses, ip)
+		} else {
+			c.DNSNames = append(c.DNSNames, name)
+		}
 	}
 	return c
 }
@@ -103,13 +141,19 @@ func (g *generator) authority(now time.Time) (ca tls.Certificate, err error) {
 			return ca, err
 		}
 		cert = encodePEM("CERTIFICATE", der)
-		g.create(authorityFile, public, cert)
+		g.set(authorityFile, public, cert)
 	}
 	key, exists := g.read(authorityKeyFile)
 	if !exists {
 		return ca, errNoAuthorityKey
 	}
-	if ca, err = tls.X509KeyPair(cert, key); err != nil {
+	err = errors.New("found no certificate")
+	for _, c := range parseCertificates(cert) { // During a rotation there are two, and the key selects one.
+		if ca, err = tls.X509KeyPair(encodePEM("CERTIFICATE", c.Raw), key); err == nil {
+			break
+		}
+	}
+	if err != nil {
 		return ca, fmt.Errorf("load %s and %s: %w", authorityFile, authorityKeyFile, err)
 	}
 	if !ca.Leaf.IsCA || now.After(ca.Leaf.NotAfter) {
@@ -134,7 +178,7 @@ func (g *generator) key(file string) (crypto.Signer, error) {
 		return nil, err
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(key)
-	g.create(file, secret, encodePEM("PRIVATE KEY", der))
+	g.set(file, secret, encodePEM("PRIVATE KEY", der))
 	return key, err
 }
 

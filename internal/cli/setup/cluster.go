@@ -22,7 +22,16 @@ type Options struct {
 	BackupEnv     map[string]string
 	Port          int
 	DataDir       string
+
+	Names, RemoveNames []string // see Cluster.Names
+
+	AddUser     string
+	Grants      []string // of AddUser, as ACTIONS:BUCKET[:KEYS]
+	RemoveUsers []string
+	Rotate      []string // the users who get a new password
 }
+
+func (o Options) changesUsers() bool { return o.AddUser != "" || len(o.RemoveUsers)+len(o.Rotate) > 0 }
 
 // Cluster is the description from which the files are derived.
 type Cluster struct {
@@ -32,6 +41,7 @@ type Cluster struct {
 	DataDir   string            `json:"data_dir"`
 	Backup    string            `json:"backup,omitempty"`
 	BackupEnv map[string]string `json:"backup_env,omitempty"`
+	Names     []string          `json:"names,omitempty"` // in every certificate, besides the host's address
 }
 
 // Host is one server.
@@ -85,7 +95,32 @@ func (c *Cluster) apply(name string, o Options) (added []Host, err error) {
 		}
 		c.BackupEnv[name] = o.BackupEnv[name]
 	}
+	if err := c.changeNames(o); err != nil {
+		return nil, err
+	}
 	return c.changeHosts(o)
+}
+
+func (c *Cluster) changeNames(o Options) error {
+	for i, text := range slices.Concat(o.Names, o.RemoveNames) {
+		domain, wildcard := strings.CutPrefix(text, "*.")
+		name, err := parseHost(domain)
+		if err != nil || wildcard && net.ParseIP(name) != nil {
+			return cli.Usagef("invalid name %q: use a DNS name, *.DOMAIN or an IP address, without a scheme or port", text)
+		}
+		if wildcard {
+			name = "*." + name
+		}
+		switch at, remove := slices.Index(c.Names, name), i >= len(o.Names); {
+		case remove && at < 0:
+			return cli.Usagef("cannot remove the name %s: it was not added with --names", name)
+		case remove:
+			c.Names = slices.Delete(c.Names, at, at+1)
+		case at < 0:
+			c.Names = append(c.Names, name)
+		}
+	}
+	return nil
 }
 
 func (c *Cluster) changeHosts(o Options) (added []Host, err error) {
@@ -161,7 +196,7 @@ func (c Cluster) RoutePort() int { return c.Port + 2000 }
 // MonitorPort returns the port for monitoring and the console.
 func (c Cluster) MonitorPort() int { return c.Port + 4000 }
 
-// BackupPort returns the port for the backup follower's metrics.
+// BackupPort returns the port for the continuous backup's metrics.
 func (c Cluster) BackupPort() int { return c.Port + 4002 }
 
 // BackupDir reports whether the backup target is a directory.
@@ -175,6 +210,9 @@ func (c Cluster) URLs() string {
 	}
 	return strings.Join(urls, ",")
 }
+
+// file returns the path of a file in the host's directory.
+func (h Host) file(name string) string { return path.Join(h.Address, name) }
 
 // At returns the host's address with a port.
 func (h Host) At(port int) string { return net.JoinHostPort(h.Address, strconv.Itoa(port)) }

@@ -11,31 +11,47 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
 // The entries of a cluster's directory, besides one subdirectory for each host.
 const (
-	stateFile        = ".cleat-init"
-	journalFile      = ".cleat-init-journal" // lines of "DIGEST NAME": what unfinished runs were about to write
-	authorityFile    = "ca.pem"
-	authorityKeyFile = "ca-key.pem"
-	usersFile        = "users.conf"
-	backupFile       = "backup.env"
-	passwordsDir     = "passwords"
-	contextsDir      = "contexts"
-	prometheusDir    = "prometheus"
+	stateFile         = ".cleat-init"
+	journalFile       = ".cleat-init-journal" // lines of "DIGEST NAME": what unfinished runs were about to write
+	authorityFile     = "ca.pem"
+	authorityKeyFile  = "ca-key.pem"
+	usersFile         = "users.conf"
+	hashesFile        = "hashes.conf"
+	idsFile           = ".cleat-init-ids"      // one line for each run
+	previousAdminFile = ".admin-previous.json" // the context that apply.sh needs until a rotation is installed
+	applyFile         = "apply.sh"
+	backupFile        = "backup.env"
+	passwordsDir      = "passwords"
+	contextsDir       = "contexts"
+	prometheusDir     = "prometheus"
 )
 
-var ownNames = []string{authorityFile, authorityKeyFile, usersFile, backupFile, passwordsDir, contextsDir, prometheusDir}
+// Files in a host's directory.
+const (
+	serverFile      = "cleat.conf"
+	pinsFile        = "pins.conf"
+	certificateFile = "server.pem"
+	keyFile         = "server-key.pem"
+)
+
+var ownNames = []string{authorityFile, authorityKeyFile, usersFile, hashesFile, applyFile, backupFile, passwordsDir, contextsDir, prometheusDir}
 
 const secret, public, executable fs.FileMode = 0o600, 0o644, 0o755
 
 // state is what one run leaves for the next.
 type state struct {
 	Cluster
-	Hashes  map[string]string `json:"password_hashes"` // kept because hashing again would change the salt
-	Digests map[string]string `json:"digests"`         // of each derived file as it was generated
+	Hashes  map[string]string `json:"password_hashes"`        // kept because hashing again would change the salt
+	Digests map[string]string `json:"digests"`                // of each derived file as it was generated
+	Entries map[string]string `json:"user_entries,omitempty"` // of each added user, as it was written to users.conf
+	Pinned  bool              `json:"pinned,omitempty"`       // a host has been removed
+	Revoked []string          `json:"revoked_keys,omitempty"` // the pins of removed hosts
 }
 
 // directory collects changes to a cluster's directory until commit. File names are relative, with slashes.
@@ -51,7 +67,7 @@ type directory struct {
 type change struct {
 	name   string
 	mode   fs.FileMode
-	data   []byte
+	data   []byte // nil deletes the file
 	source string // the derived file whose digest this change sets, or ""
 }
 
@@ -63,7 +79,7 @@ func openDirectory(dir string) (*directory, error) {
 	if info, err := os.Stat(root); dir == "" || err == nil && !info.IsDir() {
 		return nil, fmt.Errorf("%q is not a directory", dir)
 	}
-	d := &directory{root: root, state: state{Hashes: make(map[string]string), Digests: make(map[string]string)}}
+	d := &directory{root: root, state: state{Hashes: map[string]string{}, Digests: map[string]string{}, Entries: map[string]string{}}}
 	if text, ok := d.read(stateFile); ok {
 		if err := json.Unmarshal(text, &d.state); err != nil {
 			return nil, fmt.Errorf("%s is corrupt; restore it from a copy of the directory: %w", filepath.Join(dir, stateFile), err)
@@ -89,9 +105,9 @@ func (d *directory) fail(err error) { d.err = cmp.Or(d.err, err) }
 
 // read returns a file's contents as they will be after the commit.
 func (d *directory) read(name string) (data []byte, exists bool) {
-	for _, c := range d.pending {
+	for _, c := range slices.Backward(d.pending) {
 		if c.name == name {
-			return c.data, true
+			return c.data, c.data != nil
 		}
 	}
 	data, err := os.ReadFile(filepath.Join(d.root, name))
@@ -102,9 +118,33 @@ func (d *directory) read(name string) (data []byte, exists bool) {
 	return data, true
 }
 
-// create adds a file that does not exist, and that no later run replaces.
-func (d *directory) create(name string, mode fs.FileMode, data []byte) {
-	d.pending = append(d.pending, change{name: name, mode: mode, data: data})
+// mode returns the permissions of an existing file.
+func (d *directory) mode(name string) fs.FileMode {
+	info, err := os.Stat(filepath.Join(d.root, name))
+	if err != nil {
+		return secret
+	}
+	return info.Mode().Perm()
+}
+
+// set gives a file these contents, even if it was edited.
+func (d *directory) set(name string, mode fs.FileMode, data []byte) {
+	if current, _ := d.read(name); !bytes.Equal(current, data) {
+		d.pending = append(d.pending, change{name: name, mode: mode, data: data})
+	}
+}
+
+func (d *directory) delete(name string) {
+	d.pending = append(d.pending, change{name: name})
+	delete(d.state.Digests, name)
+}
+
+// merged records that an edited file has received the difference between two generated versions, so that derive does
+// not ask the operator to merge it.
+func (d *directory) merged(name string, before, after []byte) {
+	if d.state.Digests[name] == digest(before) {
+		d.state.Digests[name] = digest(after)
+	}
 }
 
 // edited reports whether a file exists and differs from its generated version.
@@ -150,7 +190,11 @@ func (d *directory) commit() error {
 		return err
 	}
 	for _, c := range d.pending {
-		if err := d.write(c); err != nil {
+		if c.data == nil {
+			if err := os.Remove(filepath.Join(d.root, c.name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+		} else if err := d.write(c); err != nil {
 			return err
 		}
 		if c.source != "" {

@@ -19,14 +19,12 @@ func (g *generator) render(name string, h Host) []byte {
 	g.fail(err)
 
 	const target = "\n          - \"%s\""
-	var job, unit, start, writable, env string
+	var job, servers, env string
 	if g.Backup != "" {
 		job = "\n  - job_name: cleat-backup\n    static_configs:\n      - targets:" + g.eachHost(target, g.BackupPort())
-		unit = " cleat-backup"
-		start = "\nsystemctl enable --quiet cleat-backup\nsystemctl restart cleat-backup"
 	}
-	if g.BackupDir() {
-		writable = "\nwritable cleat-backup " + g.Backup
+	for _, h := range g.Hosts {
+		servers += "\n" + h.Address + " " + h.Name
 	}
 	for _, variable := range slices.Sorted(maps.Keys(g.BackupEnv)) {
 		env += fmt.Sprintf("\n%s='%s'", variable, g.BackupEnv[variable])
@@ -44,17 +42,15 @@ func (g *generator) render(name string, h Host) []byte {
 		"{{routes}}", g.eachHost("\n  \"nats://%s\"", g.RoutePort()),
 		"{{targets}}", g.eachHost(target, g.MonitorPort()),
 		"{{urls}}", g.URLs(),
-		"{{app_hash}}", g.state.Hashes["app"],
-		"{{admin_hash}}", g.state.Hashes["admin"],
-		"{{backup_hash}}", g.state.Hashes["backup"],
+		"{{monitor}}", h.At(g.MonitorPort()),
+		"{{servers}}", servers,
+		"{{count}}", strconv.Itoa(len(g.Hosts)),
+		"{{previous_admin}}", previousAdminFile,
 		"{{backup_password}}", g.passwords["backup"],
 		"{{backup_target}}", g.Backup,
 		"{{backup_port}}", strconv.Itoa(g.BackupPort()),
 		"{{backup_env}}", env,
 		"{{backup_job}}", job,
-		"{{backup_unit}}", unit,
-		"{{backup_start}}", start,
-		"{{backup_writable}}", writable,
 	).Replace(string(text)))
 }
 

@@ -2,22 +2,20 @@
 //
 // A run first computes every file in memory, so bad input writes nothing. Keys and passwords are created once. The other
 // files are derived from them and from the cluster's description, and are replaced only if the operator has not edited
-// them. See docs/dev/adr/0062-generated-clusters.md.
+// them. See docs/dev/adr/0062-generated-clusters.md and 0071-changing-a-generated-cluster.md.
 package setup
 
 import (
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
 	"path"
 	"path/filepath"
 	"regexp"
-	"strings"
+	"slices"
 	"time"
 
-	"golang.org/x/crypto/bcrypt"
-
 	"github.com/cleatkv/cleat/deploy"
+	"github.com/cleatkv/cleat/internal/cli"
 )
 
 // sandboxedPattern matches the directories that systemd hides from the packaged services.
@@ -29,6 +27,7 @@ type Result struct {
 	First    bool // the directory described no cluster before
 	Added    []Host
 	Renewed  time.Time // when the renewed certificates expire; zero if none was renewed
+	Changes  []string  // of users, and removals of hosts
 	Warnings []string
 }
 
@@ -37,33 +36,65 @@ type generator struct {
 	*directory
 	Result
 	passwords map[string]string // by user; lacks a password that the operator has moved elsewhere
+	rotated   []string          // the users whose passwords change
 }
 
-// Run creates or updates the files of a cluster in dir.
-func Run(dir string, o Options, now time.Time) (*Result, error) {
+// plan computes the files without writing any.
+func plan(dir string, o Options, renew bool, now time.Time) (*generator, error) {
 	d, err := openDirectory(dir)
 	if err != nil {
 		return nil, err
 	}
 	g := &generator{directory: d, passwords: make(map[string]string)}
 	g.Cluster, g.First = d.state.Cluster, len(d.state.Hosts) == 0
+	before := slices.Clone(g.Hosts)
 	if g.Added, err = g.apply(filepath.Base(d.root), o); err != nil {
 		return nil, err
 	}
-	if err := g.certificates(len(g.Added)+len(o.Remove) == 0, now); err != nil {
-		return nil, err
-	}
-	for _, user := range []string{"app", "admin", "backup"} {
-		if err := g.user(user); err != nil {
-			return nil, err
+	for _, h := range before {
+		if !slices.Contains(g.Hosts, h) {
+			g.revoke(h)
 		}
 	}
-	g.configurations()
-	d.state.Cluster = g.Cluster
-	if err := d.commit(); err != nil {
+	if err := g.certificates(o, renew && len(g.Added) == 0, now); err != nil {
 		return nil, err
 	}
-	for _, name := range d.conflicts {
+	if err := g.users(o); err != nil {
+		return nil, err
+	}
+	g.configurations()
+	if o.changesUsers() || len(g.rotated) > 0 {
+		g.fail(g.checkUsersReachHosts())
+	}
+	d.state.Cluster = g.Cluster
+	return g, g.err
+}
+
+// Check returns an error if the hosts' directories lack a change that was made in dir since the last run.
+func Check(dir string, now time.Time) error {
+	g, err := plan(dir, Options{}, false, now)
+	if err != nil {
+		return err
+	}
+	for _, c := range g.pending {
+		if slices.ContainsFunc(g.Hosts, func(h Host) bool { return path.Dir(c.name) == h.Address }) {
+			return fmt.Errorf("%s is out of date; first run: cleat init %s", c.name, cli.Words(dir))
+		}
+	}
+	return nil
+}
+
+// Run creates or updates the files of a cluster in dir.
+func Run(dir string, o Options, now time.Time) (*Result, error) {
+	g, err := plan(dir, o, len(o.Remove) == 0 && !o.changesUsers(), now)
+	if err != nil {
+		return nil, err
+	}
+	g.appendID(now)
+	if err := g.commit(); err != nil {
+		return nil, err
+	}
+	for _, name := range g.conflicts {
 		g.warn("kept your edit of %s; merge the changes from %[1]s.new", filepath.Join(dir, name))
 	}
 	if len(g.Hosts)%2 == 0 {
@@ -86,55 +117,44 @@ func (g *generator) warn(format string, args ...any) {
 	g.Warnings = append(g.Warnings, fmt.Sprintf(format, args...))
 }
 
-// user provides a user's password, its hash and its context.
-func (g *generator) user(name string) error {
-	file, hash := path.Join(passwordsDir, name), g.state.Hashes[name]
-	text, exists := g.read(file)
-	switch {
-	case !exists && hash != "": // A new password would lock out the user's programs.
-		g.warn("%s is missing, so the files that contain this password were not updated", file)
-		return nil
-	case !exists:
-		text = []byte(rand.Text() + "\n")
-		g.create(file, secret, text)
-	}
-	password := strings.TrimSpace(string(text))
-	if password == "" || !quotable(password) {
-		return fmt.Errorf("%s must contain a password on one line, without single quotes", file)
-	}
-	if bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) != nil {
-		fresh, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
-		if err != nil {
-			return fmt.Errorf("hash %s: %w", file, err)
-		}
-		g.state.Hashes[name] = string(fresh)
-	}
-	g.passwords[name] = password
-	context, err := json.MarshalIndent(map[string]string{
-		"description": fmt.Sprintf("cleat cluster %s, user %s", g.Name, name),
-		"url":         g.URLs(), "user": name, "password": password, "ca": filepath.Join(g.root, authorityFile),
-	}, "", "  ")
-	g.derive(Context(name), secret, append(context, '\n'))
-	return err
+func (g *generator) report(format string, args ...any) {
+	g.Changes = append(g.Changes, fmt.Sprintf(format, args...))
 }
 
-// Context returns the path of a user's context file within the cluster's directory.
-func Context(user string) string { return path.Join(contextsDir, user+".json") }
+// appendID adds this run to the list by which install.sh recognizes an outdated or unrelated directory.
+func (g *generator) appendID(now time.Time) {
+	ids, _ := g.read(idsFile)
+	ids = fmt.Appendf(ids, "%s %s\n", now.UTC().Format(time.RFC3339), rand.Text())
+	g.set(idsFile, public, ids)
+	for _, h := range g.Hosts {
+		g.set(h.file("ids"), public, ids)
+	}
+}
 
 // configurations renders the templates. The hosts get copies of the shared files, including the operator's edits.
 func (g *generator) configurations() {
-	g.derive(usersFile, secret, g.render(usersFile, Host{}))
 	if g.Backup != "" && g.passwords["backup"] != "" {
-		g.derive(backupFile, secret, g.render(backupFile, Host{}))
+		g.deriveBackupEnv(backupFile, g.render(backupFile, Host{}))
 	}
+	if g.state.Pinned {
+		pins := g.pins()
+		for _, h := range g.Hosts {
+			g.set(h.file(pinsFile), public, pins)
+		}
+	}
+	hashes, _ := g.read(hashesFile)
 	for _, h := range g.Hosts {
-		g.derive(path.Join(h.Address, "cleat.conf"), public, g.render("cleat.conf", h))
-		g.derive(path.Join(h.Address, "routes.conf"), public, g.render("routes.conf", h))
-		g.derive(path.Join(h.Address, "install.sh"), executable, g.render("install.sh", h))
+		g.deriveServerFile(h)
+		g.derive(h.file("routes.conf"), public, g.render("routes.conf", h))
+		g.derive(h.file("install.sh"), executable, g.render("install.sh", h))
 		g.copy(authorityFile, h.Address, public)
+		g.set(h.file(hashesFile), secret, hashes)
 		g.copy(usersFile, h.Address, secret)
-		g.copy(backupFile, h.Address, secret)
+		if env, exists := g.read(backupFile); exists {
+			g.deriveBackupEnv(h.file(backupFile), env)
+		}
 	}
+	g.derive(applyFile, executable, g.render(applyFile, Host{}))
 	g.derive(path.Join(prometheusDir, "prometheus.yml"), public, g.render("prometheus.yml", Host{}))
 	g.derive(path.Join(prometheusDir, "alerts.yml"), public, deploy.Alerts)
 	g.copy(authorityFile, prometheusDir, public)
