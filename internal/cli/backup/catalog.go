@@ -39,7 +39,7 @@ func (s *Store) catalog(ctx context.Context) (*catalog, error) {
 		case d != nil:
 			c.damaged[ids[i]] = d
 		case errors.As(err, new(*fs.PathError)): // One unreadable directory must not hide the others.
-			c.damaged[ids[i]] = &DamageError{ids[i] + "/" + headName, "unreadable: " + err.Error()}
+			c.damaged[ids[i]] = &DamageError{File: ids[i] + "/" + headName, Problem: "unreadable: " + err.Error(), denied: errors.Is(err, fs.ErrPermission)}
 		case err != nil:
 			return nil, err
 		case heads[i] != nil:
@@ -127,6 +127,7 @@ const (
 	StatusPartial    = "partial"    // the latest checkpoint lacks some streams
 	StatusIncomplete = "incomplete" // running or interrupted before its first checkpoint
 	StatusDamaged    = "damaged"
+	StatusUnreadable = "unreadable" // for this user
 )
 
 // Summary describes a backup.
@@ -185,13 +186,13 @@ func (s *Store) List(ctx context.Context) ([]Summary, error) {
 		sum.Earlier = earlier[h.ID]
 		for depth := 0; h != nil && h.Manifests > 0 && h.Parent != nil && depth < len(c.heads); depth++ {
 			if h, err = c.parentOf(h); err != nil {
-				sum.Status, sum.Problem = StatusDamaged, err.Error()
+				sum.Status, sum.Problem = asDamage(err).status(), err.Error()
 			}
 		}
 		all = append(all, sum)
 	}
 	for id, d := range c.damaged {
-		all = append(all, Summary{ID: id, Status: StatusDamaged, Problem: d.Error()})
+		all = append(all, Summary{ID: id, Status: d.status(), Problem: d.Error()})
 	}
 	slices.SortFunc(all, func(a, b Summary) int { return cmp.Compare(a.ID, b.ID) })
 	return all, nil

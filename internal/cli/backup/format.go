@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
 )
 
 const (
@@ -182,12 +183,28 @@ func isOurs(e dirEntry) bool { return !e.dir && filePattern.MatchString(e.name) 
 type DamageError struct {
 	File    string `json:"file"`
 	Problem string `json:"problem"`
+
+	denied bool // this user may not read the file, which may well be intact
+}
+
+// status returns the status of a backup that needs the file.
+func (e *DamageError) status() string {
+	if e.denied {
+		return StatusUnreadable
+	}
+	return StatusDamaged
+}
+
+// errDenied explains an outcome that a lack of permission has caused.
+func errDenied(outcome string, d *DamageError) error {
+	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("%s, because this user may not read a backup: %w", outcome, d),
+		Hints: []string{"run the command as the owner of the files, or as a member of their group"}}
 }
 
 func (e *DamageError) Error() string { return e.File + ": " + e.Problem }
 
 func damaged(name, format string, args ...any) error {
-	return &DamageError{name, fmt.Sprintf(format, args...)}
+	return &DamageError{File: name, Problem: fmt.Sprintf(format, args...)}
 }
 
 func asDamage(err error) *DamageError {

@@ -116,7 +116,7 @@ func (s *Store) candidates(c *catalog, o *RestoreOptions) ([]*head, error) {
 		if len(heads) == 0 || o.Backup == "" && id > heads[0].ID {
 			return nil, c.damaged[id]
 		}
-		o.Notify(fmt.Sprintf("warning: ignoring a damaged backup: %v", c.damaged[id]))
+		o.Notify(fmt.Sprintf("warning: ignoring a backup that is %s: %v", c.damaged[id].status(), c.damaged[id]))
 	}
 	if len(heads) == 0 {
 		return nil, s.errEmpty()

@@ -86,7 +86,9 @@ func (s *Store) prune(ctx context.Context, now time.Time, keep time.Duration, dr
 		}
 		pruned = append(pruned, h.summary())
 	}
-	if len(report.Damage) > 0 {
+	if len(report.Damage) > 0 && report.Damage[0].denied {
+		errs = append(errs, errDenied("kept more backups", report.Damage[0]))
+	} else if len(report.Damage) > 0 {
 		errs = append(errs, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("kept more backups, because one is damaged: %w", report.Damage[0]),
 			Hints: []string{"create a new backup, and then delete the directory of the damaged one"}})
 	}

@@ -129,8 +129,11 @@ func errWritten(label string) *cli.Error {
 }
 
 func explainDamage(err error) error {
-	if asDamage(err) == nil {
+	switch d := asDamage(err); {
+	case d == nil:
 		return err
+	case d.denied:
+		return errDenied("restored nothing", d)
 	}
 	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("restored nothing, because the backup is damaged: %w", err),
 		Hints: []string{"list all damage with cleat backup verify", "choose an intact backup with --backup ID or --to-time"}}

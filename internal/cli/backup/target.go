@@ -86,6 +86,7 @@ func (d directory) create(name string) (upload, error) {
 	if err != nil {
 		return nil, err
 	}
+	share(f.Name(), 0o660)
 	return &fileUpload{f, path}, nil
 }
 
@@ -135,7 +136,16 @@ func (u *fileUpload) discard() {
 	_ = os.Remove(u.Name())
 }
 
-// makeDir creates a private directory and its parents, and fsyncs the new entries.
+// share opens a new file or directory to its group if its parent is set up for that: writable by the group, with the
+// setgid bit. Hosts on which the backup runs under different uids can then continue each other's backups.
+func share(path string, mode fs.FileMode) {
+	const shared = fs.ModeSetgid | 0o070
+	if parent, err := os.Stat(filepath.Dir(path)); err == nil && parent.Mode()&shared == shared {
+		_ = os.Chmod(path, mode) // Some network file systems have fixed modes.
+	}
+}
+
+// makeDir creates a directory and its parents, and fsyncs the new entries.
 func makeDir(dir string) error {
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
 		return err
@@ -146,6 +156,7 @@ func makeDir(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
+	share(dir, fs.ModeSetgid|0o770)
 	return syncDir(filepath.Dir(dir))
 }
 

@@ -45,6 +45,9 @@ func (s *Store) Verify(ctx context.Context) (*Report, error) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
+		if d := c.damaged[id]; d.denied {
+			return nil, errDenied("cannot verify the target", d)
+		}
 		r.Damage = append(r.Damage, c.damaged[id])
 	}
 	for _, h := range c.heads {
