@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/backup"
 	"github.com/cleatkv/cleat/internal/cli/clusterview"
 )
 
@@ -76,8 +77,9 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 		return err
 	}
 	code, risks := clusterview.WorstLevel(problems), r.cluster.Risks(ctx, v)
+	withoutBackup := v.WithoutBackup(backup.LockBucket)
 	if r.out.Structured() {
-		if err := r.out.Object(clusterview.NewCheckRecord(problems, risks)); err != nil {
+		if err := r.out.Object(clusterview.NewCheckRecord(problems, risks, withoutBackup)); err != nil {
 			return err
 		}
 	} else {
@@ -92,6 +94,9 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 			r.showProblems(v, problems)
 		}
 		r.showRisks(risks)
+		for _, account := range withoutBackup {
+			r.out.Printf("  note: account %s has no continuous backup\n", account)
+		}
 	}
 	if code == clusterview.OK {
 		return nil

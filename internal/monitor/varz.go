@@ -161,6 +161,16 @@ func (m *Monitor) Varz() *Varz {
 	return v
 }
 
+// SystemVarz is Varz for the system account. It adds what the monitoring port, which needs no login, must not show.
+func (m *Monitor) SystemVarz() *Varz {
+	v := m.Varz()
+	v.Metadata[MetadataUsers] = m.src.Config().UsersDigest()
+	return v
+}
+
+// MetadataUsers is the key for config.Config.UsersDigest.
+const MetadataUsers = "cleat.users"
+
 // MetadataVersion is the name under which a server's metadata tell its version: the one in Version is that of
 // the protocol.
 const MetadataVersion = "cleat.version"

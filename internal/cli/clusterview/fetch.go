@@ -132,7 +132,7 @@ func (v *View) fetchSystem(ask Ask, servers []reply[monitor.Varz]) error {
 		v.Servers = append(v.Servers, &Server{
 			id: s.Server.ID, Address: net.JoinHostPort(d.Host, strconv.Itoa(d.Port)),
 			Name: s.Server.Name, Online: true, Version: version, Stats: true, SplitStore: strings.Fields(d.Metadata[monitor.MetadataSplitStore]),
-			Uptime: d.Uptime, Memory: d.Mem, CPU: d.CPU, Connections: d.Connections,
+			Uptime: d.Uptime, Memory: d.Mem, CPU: d.CPU, Connections: d.Connections, users: d.Metadata[monitor.MetadataUsers],
 		})
 		v.Name = s.Server.Cluster
 	}
@@ -165,15 +165,16 @@ func (v *View) addWarnings(held []reply[monitor.Jsz]) {
 		maps.Copy(v.Unconfigured, h.Data.Unconfigured)
 		if s := v.sender(h.Server); s != nil {
 			s.DiskFull = h.Data.DiskFull
+			s.unjoined = h.Data.Meta != nil && h.Data.Meta.Size == 0
 		}
 	}
 }
 
-// addMeta records the meta group as its leader reports it, or as any server does if there is no leader.
+// addMeta records the meta group as its leader reports it, or as any member does if there is no leader.
 func (v *View) addMeta(held []reply[monitor.Jsz]) {
 	for _, h := range held {
 		m := h.Data.Meta
-		if m == nil || v.Meta != nil && !leadsMeta(h) {
+		if m == nil || v.Meta != nil && v.Meta.Size > 0 && !leadsMeta(h) {
 			continue
 		}
 		v.Meta = &Meta{Leader: m.Leader, leaderID: m.Peer, Size: m.Size, Quorum: m.Size/2 + 1, Others: allButLeader(m.Replicas, m.Leader, h.Server.Name)}

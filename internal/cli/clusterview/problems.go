@@ -47,8 +47,12 @@ func (v *View) Problems(want Expectations) []Problem {
 		add(Critical, "server %s at %s was removed or replaced and cannot see the cluster; run this command against a member", s.Name, s.Address)
 		return all
 	}
+	if text := v.lostDisks(); text != "" {
+		add(Critical, "%s", text)
+		return all
+	}
 	if m := v.Meta; m != nil && m.Leader == "" {
-		add(Critical, "the cluster has no meta leader: buckets and streams cannot be created or changed")
+		add(Critical, "the cluster has no meta leader: buckets and streams cannot be created or changed%s", m.quorumAdvice())
 	}
 	offline := v.offlineReplicas()
 	for _, name := range slices.Sorted(maps.Keys(offline)) {
@@ -95,6 +99,9 @@ func (v *View) Problems(want Expectations) []Problem {
 	}
 	if want.Servers > 0 && online != want.Servers {
 		add(Warning, "%s online, expected %d", cli.Plural(online, "server"), want.Servers)
+	}
+	if text := v.differingUsers(); text != "" {
+		add(Warning, "%s", text)
 	}
 	var blocked []*Group
 	for _, g := range v.Groups {

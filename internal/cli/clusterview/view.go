@@ -67,6 +67,8 @@ type Server struct {
 	id             string             // identifies the process, because names are not unique
 	membership     monitor.Membership // zero if the server did not report it
 	health         *monitor.Healthz   // nil if it did not answer the request for its health
+	users          string             // see config.Config.UsersDigest; "" before version 0.6
+	unjoined       bool               // it has no data of any cluster
 	streamsUnknown bool               // it did not answer the request for its streams
 }
 

@@ -108,7 +108,7 @@ func (r *request) statsz() {
 
 func (r *request) varz() {
 	if r.read(nil) {
-		r.respond(r.monitor().Varz())
+		r.respond(r.monitor().SystemVarz())
 	}
 }
 
