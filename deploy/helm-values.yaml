@@ -34,7 +34,9 @@ podTemplate:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: { app.kubernetes.io/component: nats }
+                matchLabels:
+                  app.kubernetes.io/component: nats
+                  app.kubernetes.io/instance: { $tplYaml: "{{ .Release.Name | quote }}" }
       # The server runs as an unprivileged user, which must own the volume.
       securityContext:
         runAsNonRoot: true

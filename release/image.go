@@ -3,6 +3,7 @@ package main
 import (
 	"archive/tar"
 	"bytes"
+	"encoding/json"
 	"encoding/pem"
 	"io"
 	"os"
@@ -22,12 +23,29 @@ import (
 // containerUser is the unprivileged user that runs the server in a container.
 const containerUser = 65532
 
-// image builds one OCI archive with an image for each platform. An image contains root certificates and the program,
-// which is also linked as nats-server, because NATS charts and compose files run that name.
+// image builds the container image. It contains root certificates and the program, which is also linked as
+// nats-server, because NATS charts and compose files run that name.
+//
+// The main archive has all platforms. podman and Docker's classic image store load only its first, so each other
+// platform also gets an archive of its own.
 func (r *release) image(platforms []platform, licences []byte) error {
+	for _, p := range platforms[1:] {
+		if err := r.imageArchive("image-"+p.arch, []platform{p}, licences); err != nil {
+			return err
+		}
+	}
+	return r.imageArchive("image", platforms, licences)
+}
+
+// imageArchive writes a file that is both an OCI archive of all platforms and a Docker archive of the first.
+func (r *release) imageArchive(suffix string, platforms []platform, licences []byte) error {
 	index := mutate.IndexMediaType(empty.Index, types.OCIImageIndex)
-	for _, p := range platforms {
+	var docker tarball.Descriptor
+	for i, p := range platforms {
 		img, err := r.platformImage(p, licences)
+		if err == nil && i == 0 {
+			docker, err = dockerDescriptor(img)
+		}
 		if err != nil {
 			return err
 		}
@@ -45,7 +63,9 @@ func (r *release) image(platforms []platform, licences []byte) error {
 		return err
 	}
 	for _, tag := range []string{r.version, "latest"} { // The files in deploy/ name the second.
-		name := map[string]string{"org.opencontainers.image.ref.name": tag, "io.containerd.image.name": "docker.io/library/cleat:" + tag}
+		reference := "docker.io/library/cleat:" + tag
+		docker.RepoTags = append(docker.RepoTags, reference)
+		name := map[string]string{"org.opencontainers.image.ref.name": tag, "io.containerd.image.name": reference}
 		if err := at.AppendIndex(index, layout.WithAnnotations(name)); err != nil {
 			return err
 		}
@@ -57,7 +77,28 @@ func (r *release) image(platforms []platform, licences []byte) error {
 	if err := validate.Index(written); err != nil {
 		return err
 	}
-	return r.tarLayout(dir, filepath.Join(r.out, "cleat-"+r.version+"-image.tar"))
+	manifest, err := json.Marshal(tarball.Manifest{docker})
+	if err != nil {
+		return err
+	}
+	if err := at.WriteFile("manifest.json", manifest, 0o644); err != nil {
+		return err
+	}
+	return r.tarLayout(dir, filepath.Join(r.out, "cleat-"+r.version+"-"+suffix+".tar"))
+}
+
+// dockerDescriptor names an image's files in an OCI layout.
+func dockerDescriptor(img v1.Image) (d tarball.Descriptor, err error) {
+	m, err := img.Manifest()
+	if err != nil {
+		return d, err
+	}
+	blob := func(h v1.Hash) string { return "blobs/" + h.Algorithm + "/" + h.Hex }
+	d.Config = blob(m.Config.Digest)
+	for _, layer := range m.Layers {
+		d.Layers = append(d.Layers, blob(layer.Digest))
+	}
+	return d, nil
 }
 
 func (r *release) platformImage(p platform, licences []byte) (v1.Image, error) {

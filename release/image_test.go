@@ -6,6 +6,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+	"github.com/google/go-containerregistry/pkg/v1/validate"
 )
 
 // The image is valid, which image itself checks, and reproducible.
@@ -28,6 +31,13 @@ func TestImage(t *testing.T) {
 			t.Fatal(err)
 		}
 		made[i] = string(data)
+		docker, err := tarball.ImageFromPath(filepath.Join(r.out, "cleat-1.2.3-image.tar"), nil)
+		if err == nil {
+			err = validate.Image(docker)
+		}
+		if err != nil {
+			t.Errorf("the file is not a Docker archive, which podman needs: %v", err)
+		}
 		root, err := r.root(p, nil)
 		_, certificates, _ := strings.Cut(string(root), "etc/ssl/certs/ca-certificates.crt")
 		if n := strings.Count(certificates, "BEGIN CERTIFICATE"); err != nil || n < 50 {

@@ -7,6 +7,7 @@ package main
 import (
 	"cmp"
 	"crypto/sha256"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -39,13 +40,14 @@ func main() {
 	out := flag.String("out", "../dist", "directory of the results")
 	version := flag.String("version", "", "version; that of the tag of this commit by default")
 	only := flag.String("only", "", "make what is for these platforms alone, such as linux-amd64,darwin-arm64")
+	program := flag.String("binary", "", "package this program instead of building one; -only names its platform")
 	compileOnly := flag.Bool("compile", false, "only check that every platform compiles")
 	flag.Parse()
 	var err error
 	if *compileOnly {
 		err = compile(*source)
 	} else {
-		err = run(*source, *out, *version, *only)
+		err = run(*source, *out, *version, *only, *program)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "release:", err)
@@ -53,7 +55,10 @@ func main() {
 	}
 }
 
-func run(source, out, version, only string) error {
+func run(source, out, version, only, program string) error {
+	if program != "" && (only == "" || strings.Contains(only, ",")) {
+		return errors.New("-binary needs -only with one platform")
+	}
 	r, err := describe(source, out, version)
 	if err != nil {
 		return err
@@ -71,7 +76,12 @@ func run(source, out, version, only string) error {
 		if only != "" && !strings.Contains(","+only+",", ","+p.String()+",") {
 			continue
 		}
-		if err := r.build(p); err != nil {
+		if program == "" {
+			err = r.build(p)
+		} else {
+			err = r.adopt(p, program)
+		}
+		if err != nil {
 			return err
 		}
 		if err := r.archive(p, licences); err != nil {
@@ -141,6 +151,18 @@ func (r *release) build(p platform) error {
 		flags += " -X github.com/cleatkv/cleat/internal/config." + v
 	}
 	return p.build(r.source, "-ldflags", flags, "-o", r.binary(p))
+}
+
+// adopt takes an existing program in place of a build.
+func (r *release) adopt(p platform, program string) error {
+	data, err := os.ReadFile(program)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(r.binary(p)), 0o755); err != nil {
+		return err
+	}
+	return os.WriteFile(r.binary(p), data, 0o755)
 }
 
 func compile(source string) error {
