@@ -46,6 +46,9 @@ func TestGuide(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		if testing.Short() { // The production guide ends with rare procedures, which install every host four more times.
+			text, _, _ = bytes.Cut(text, []byte("\n## Rotate the certificate authority\n"))
+		}
 		blocks := parse(string(text))
 		if len(blocks) == 0 {
 			continue
@@ -57,7 +60,7 @@ func TestGuide(t *testing.T) {
 			if strings.Contains(string(text), "\nnats-server ") {
 				r.installReference()
 			}
-			if strings.Contains(string(text), " ssh ") {
+			if slices.ContainsFunc(blocks, usesHosts) {
 				r.installHosts()
 			}
 			for _, b := range r.withPython(blocks) {
@@ -127,7 +130,7 @@ func newReader(t *testing.T) *reader {
 	// A server without a port option gets the default ports, shifted.
 	wrapper := fmt.Sprintf(`#!/bin/sh
 case "$1 $*" in
-"server "*" -c "*) ;;
+"server "*" -c "* | "init "*" --check") ;;
 "server "*) shift; set -- server -p %d -m %d "$@" ;;
 "dev "* | "init "*) command=$1; shift; set -- $command --port %[1]d "$@" ;;
 esac

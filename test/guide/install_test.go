@@ -2,21 +2,70 @@ package guide
 
 import "testing"
 
-// install.sh must ask for a restart only if one is needed, and never with a configuration that cannot start.
-func TestInstallAfterEdits(t *testing.T) {
+// fails defines a shell function that requires a command to fail with a message.
+const fails = `fails() { text=$1; shift; if "$@" >output 2>&1; then cat output; exit 1; fi; cat output; grep -q -e "$text" output; }
+`
+
+// Installing needs no quorum, so one host is enough to test what install.sh accepts and reports.
+func TestInstall(t *testing.T) {
 	t.Parallel()
 	r := newReader(t)
 	r.installHosts()
-	r.follow(block{language: "sh", text: `
-cleat init prod --hosts n1.example.com,n2.example.com,n3.example.com --backup s3://backups/prod
-deploy() { scp -r prod/n1.example.com n1.example.com: && ssh -t n1.example.com sudo sh n1.example.com/install.sh 2>&1; }
-deploy
-until curl -s --cacert prod/ca.pem https://n1.example.com:8222/healthz; do sleep 0.1; done
-ssh -t n1.example.com 'echo "broken {" >>/etc/cleat/cleat.conf'
-(deploy || true) | grep 'is invalid'
-ssh -t n1.example.com rm /etc/cleat/cleat.conf
-deploy
-sed -i 's/name: "prod"/name: "other"/' prod/n1.example.com/cleat.conf
-(deploy || true) | grep 'need a restart'
-`})
+	const prelude = fails + `
+host=n1.example.com
+etc=$HOSTS/$host/etc/cleat
+create() { cleat init $1 --hosts n1.example.com,n2.example.com,n3.example.com --backup s3://backups/prod; }
+deploy() {
+  tar -C $1 -cf - $host | ssh $host "mkdir /tmp/cleat-x && tar -C /tmp/cleat-x -xf -"
+  ssh $host "trap 'rm -r /tmp/cleat-x' EXIT; sh /tmp/cleat-x/$host/install.sh ${2:-}"
+}
+probe() { CLEAT_KEY=secret cleat server -c $etc/cleat.conf --probe $1; }
+`
+	for _, step := range []string{`# The configuration may use the unit's environment.
+create prod
+sed -i 's/^jetstream {/& key: $CLEAT_KEY,/' prod/$host/cleat.conf
+fails CLEAT_KEY deploy prod
+echo 'CLEAT_KEY="secret"' >$HOSTS/$host/cleat.env
+deploy prod
+probe config
+fails 'not healthy' probe health
+`, `# An older copy is refused, even after more runs of init, and so is another cluster.
+mkdir old && cp -R prod old/
+cleat init prod --add-user shop --grant read:b
+deploy prod
+cmp old/prod/users.conf $etc/previous/*/users.conf
+cleat init old/prod && cleat init old/prod
+fails 'later or different run' old/prod/apply.sh
+test ! -e $HOSTS/n2.example.com
+test -z "$(ls $HOSTS/$host/tmp)"
+create other/prod
+fails 'later or different run' deploy other/prod
+`, `# A host of version 0.5 compares authorities.
+rm $etc/installed && mv $etc/pristine $etc/installed
+fails 'another certificate authority' deploy other/prod
+deploy prod
+`, `# The probe notices files that the server has not loaded.
+touch $etc/ca.pem
+fails 'not reloaded' probe config
+cp old/prod/$host/server.pem $etc/
+fails 'does not serve' probe config
+echo 'max_connections: 99' >>$etc/cleat.conf
+fails 'other settings' probe config
+echo 'broken {' >>$etc/cleat.conf
+fails 'is invalid' deploy prod
+rm $etc/cleat.conf $etc/server.pem
+`, `# No change counts as installed while a restart is due.
+sed -i 's/min_replicas: 3/min_replicas: 2/' prod/$host/cleat.conf
+fails 'need a restart' deploy prod
+sed -i /shop/d prod/users.conf
+fails 'first run: cleat init' prod/apply.sh
+cleat init prod
+fails 'not safe to restart' prod/apply.sh --timeout 1
+deploy prod --restart
+`, `# A server that does not start is a failure.
+sed -i 's/6222/4222/' prod/$host/cleat.conf
+fails 'not running' deploy prod --restart
+`} {
+		r.follow(block{language: "sh", text: prelude + step})
+	}
 }

@@ -14,9 +14,14 @@ import (
 )
 
 // A page that uses ssh gets simulated hosts with the package installed. Each host is a loopback address and a directory
-// that stands for its root. The scripts in testdata/host replace ssh, scp, sudo and systemctl, and a directory replaces S3.
+// that stands for its root. The scripts in testdata/host replace ssh, sudo and systemctl, and a directory replaces S3.
+// test/hosts runs the same page with the real programs.
 
 var machineName = regexp.MustCompile(`n([1-9])\.example\.com`)
+
+func usesHosts(b block) bool {
+	return strings.Contains(b.text, "ssh ") || strings.Contains(b.text, "apply.sh")
+}
 
 // onLoopback replaces the names of hosts by their addresses.
 func (r *reader) onLoopback(text string) string {

@@ -82,7 +82,7 @@ func TestLaterRunsKeepSecretsAndEdits(t *testing.T) {
 	renewed, _ := run(t, dir, Options{}, later)
 	checkHost(t, dir, hosts[0], later)
 	for name := range renewed {
-		if changed := before[name] != renewed[name]; changed != (name == stateFile || filepath.Base(name) == "server.pem") {
+		if changed := before[name] != renewed[name]; changed != (name == stateFile || strings.HasSuffix(name, "ids") || filepath.Base(name) == "server.pem") {
 			t.Errorf("%s changed: %v", name, changed)
 		}
 	}
@@ -95,7 +95,7 @@ func TestLaterRunsKeepSecretsAndEdits(t *testing.T) {
 	after, warnings := run(t, dir, Options{Hosts: []string{"N1.example.org"}, Remove: hosts[2:]}, now)
 	checkHost(t, dir, "n1.example.org", now)
 	for _, name := range append(edited, hosts[1]+"/users.conf") {
-		if after[name] != before[name]+"# mine\n" {
+		if strings.Replace(after[name], "\n    include pins.conf\n ", "", 1) != before[name]+"# mine\n" {
 			t.Errorf("%s lacks the edit", name)
 		}
 	}

@@ -1,0 +1,161 @@
+package hosts
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cleatkv/cleat/test/effort"
+)
+
+// setUp forms the guide's cluster, and starts an application with a user of its own.
+func setUp(t *testing.T) (*site, *writer) {
+	s := newSite(t)
+	s.provision("0.6.0", "ws", "n1", "n2", "n3")
+	s.follow("Configure and start the servers")
+	s.run("ws", "cleat init prod --add-user writer --grant read+write:ledger; prod/apply.sh")
+	return s, s.startWriter("writer", s.run("ws", "cat prod/passwords/writer"))
+}
+
+func TestGuide(t *testing.T) {
+	s, w := setUp(t)
+	s.provision("0.6.0", "n4")
+	s.run("ws", "mkdir colleague; cp -R prod colleague/")
+	for _, heading := range []string{"Use it, and test the backup", "Users and passwords", "Replace a failed server",
+		"Add a server", "Remove a server", "Renew the certificate"} {
+		s.follow(heading)
+		w.check()
+	}
+	s.refused("cleat init colleague/prod; colleague/prod/apply.sh", "later or different run")
+
+	// The removed host is locked out until it is added again.
+	s.run("n4", "find /var/lib/cleat -mindepth 1 -delete; systemctl start cleat")
+	s.await("n1", "journalctl --unit cleat | grep 'not in pinned_certs'")
+	s.awaitHealth()
+	s.follow("Add a server")
+	s.follow("Remove a server")
+
+	s.follow("Rotate the certificate authority")
+	s.reboot()
+	w.check()
+	s.follow("If prod/ is lost")
+	s.run("ws", "new/prod/apply.sh --restart")
+	w.check()
+	for _, host := range servers {
+		s.run(host, "! grep -rl 'BEGIN PRIVATE KEY' /home /root /tmp")
+	}
+}
+
+func TestFaults(t *testing.T) {
+	s, w := setUp(t)
+
+	// Encryption needs a restart and the unit's environment. The admin's password changes in the same run.
+	for host, setting := range map[string]string{"n1": "Environment=CLEAT_KEY=first", "n2": `Environment="A=b $c" CLEAT_KEY=second`, "n3": "EnvironmentFile=/etc/key"} {
+		s.run(host, `echo 'CLEAT_KEY="third"' >/etc/key; printf '[Service]\n%s\n' '`+setting+`' >/etc/systemd/system/cleat.service.d/key.conf`)
+	}
+	s.run("ws", `sed -i 's/^jetstream {/& key: $CLEAT_KEY,/' prod/*/cleat.conf; cleat init prod --rotate-password admin; prod/apply.sh`)
+	s.await("n3", "journalctl --unit cleat | grep 'All files are encrypted'")
+
+	// sudo can ask for a password only in a terminal.
+	s.run("n1", "echo ops:secret | chpasswd; sed -i s/NOPASSWD:// /etc/sudoers.d/ops")
+	s.refused("prod/apply.sh", "run this script in a terminal")
+	s.run("ws", `{ until grep -qs 'password for' typescript; do sleep 1; done; echo secret; until grep -q 'Script done' typescript; do sleep 1; done; } |
+		script -efc 'prod/apply.sh n1.example.com'`)
+	s.run("n1", "echo 'ops ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ops")
+
+	// While a port is busy, installing fails and no other server restarts. systemd keeps trying.
+	s.run("n2", "systemctl stop cleat; systemd-run --unit squatter --service-type notify /usr/sbin/sshd -D -p 4222")
+	s.refused("prod/apply.sh n2.example.com", "not running")
+	s.refused("prod/apply.sh --restart --timeout 3", "not safe to restart n1")
+	s.await("n2", `test "$(systemctl show --property NRestarts --value cleat)" -gt 6`)
+	s.run("n2", "systemctl stop squatter")
+	s.awaitHealth()
+
+	s.control("off", servers...)
+	s.control("up", servers...)
+	s.awaitHealth()
+	w.check()
+
+	// Two disks are lost.
+	safe := time.Now()
+	s.awaitHealth()
+	s.run("ws", `sed -i 's/ key: $CLEAT_KEY,//' prod/n[23]*/cleat.conf`)
+	s.control("wipe", "n2", "n3")
+	s.provision("0.6.0", "n2", "n3")
+	s.refused("prod/apply.sh --timeout 3", "--quorum-lost")
+	s.refused("prod/apply.sh --quorum-lost --timeout 10", "run without their data")
+	w.ledger.ForgetAfter(safe)
+	for _, host := range servers {
+		s.run(host, "systemctl stop cleat")
+	}
+	s.run("n1", "CLEAT_KEY=first cleat cluster recover --from /var/lib/cleat --key-env CLEAT_KEY --i-accept-loss")
+	s.run("ws", "prod/apply.sh --quorum-lost")
+	w.check()
+
+	// All disks are lost, after a host with another uid has continued the backup.
+	s.run("n1", "systemctl stop cleat-backup")
+	safe = time.Now()
+	s.await("ws", "cleat backup restore /share/backups --bucket ledger --as drill --to-time "+safe.Add(time.Second).UTC().Format(time.RFC3339))
+	s.control("wipe", servers...)
+	w.ledger.ForgetAfter(safe)
+	lost := strings.TrimSpace(s.run("ws", `cleat backup list /share/backups -o json | grep -o '"cluster": *"[^"]*' | tail -n 1 | cut -d '"' -f 4`))
+	s.provision("0.6.0", servers...)
+	s.run("ws", `sed -i 's/ key: $CLEAT_KEY,//' prod/*/cleat.conf; prod/apply.sh --new-cluster`)
+	s.run("ws", "cleat backup restore /share/backups --from "+lost+" --replace-empty --skip-existing")
+	w.check()
+}
+
+// Version 0.5 sets up the cluster as its guide said, with edits to each kind of file.
+func TestUpgrade(t *testing.T) {
+	s := newSite(t)
+	if *released == "" {
+		t.Fatal("name the binary of version 0.5 with -released")
+	}
+	s.pack(*released, "0.5.0")
+	s.provision("0.5.0", "ws", "n1", "n2", "n3")
+	const create = " --hosts n1.example.com,n2.example.com,n3.example.com --backup /share/backups"
+	s.run("ws", "cleat init prod"+create+`
+		sed -i 's/.*user: app,.*/&\n{ user: writer, password: secret }/' prod/users.conf
+		sed -i s/30d/7d/ prod/backup.env
+		sed -i '$a max_connections: 999' prod/*/cleat.conf
+		cleat init prod
+		for host in n1.example.com n2.example.com n3.example.com; do
+			scp -r prod/$host $host: && ssh $host sudo sh $host/install.sh --new-cluster
+		done`)
+	s.awaitHealth()
+	w := s.startWriter("writer", "secret")
+
+	// The workstation is upgraded first, and can manage the old servers.
+	const upgrade = "sudo apt-get install -y /share/0.6.0/*.deb"
+	s.run("ws", upgrade)
+	s.refused("cleat init other/prod"+create+"; other/prod/apply.sh", "another certificate authority")
+	s.follow("Renew the certificate")
+	for _, host := range servers {
+		s.await("ws", "cleat cluster ok-to-stop "+host+" --context prod/contexts/admin.json")
+		s.run(host, upgrade)
+		s.awaitHealth()
+		w.check()
+	}
+	s.run("ws", "cleat kv add config")
+	s.follow("Users and passwords")
+	s.refused("ssh n1.example.com sudo sh n1.example.com/install.sh", "/etc/cleat/installed") // The copy that 0.5 left there.
+	s.provision("0.6.0", "n4")
+	s.follow("Add a server")
+	s.follow("Remove a server")
+	s.reboot()
+	s.run("n2", "cd /etc/cleat; grep 7d backup.env; grep 999 cleat.conf; grep pins.conf cleat.conf")
+	s.follow("Use it, and test the backup")
+	w.check()
+}
+
+func TestPodman(t *testing.T) {
+	effort.Long(t)
+	s := &site{T: t, dir: t.TempDir()}
+	s.pack(current(t), "0.6.0")
+	for _, args := range [][]string{
+		{"load", "-i", s.shared("0.6.0/cleat-0.6.0-image.tar")}, {"image", "exists", "cleat:0.6.0"}, {"image", "exists", "cleat:latest"},
+	} {
+		s.output(exec.Command("podman", append([]string{"--root", s.dir + "/images", "--runroot", s.dir + "/r", "--storage-driver", "vfs"}, args...)...))
+	}
+}
