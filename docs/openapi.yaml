@@ -240,6 +240,70 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         "504": {$ref: "#/components/responses/Unknown"}
         "507": {$ref: "#/components/responses/Full"}
+  /v1/locks/{bucket}/{key}:
+    parameters:
+      - $ref: "#/components/parameters/bucket"
+      - $ref: "#/components/parameters/inbox"
+      - {name: key, in: path, required: true, schema: {type: string}}
+    post:
+      operationId: acquireLock
+      summary: Wait for a lock
+      description: Hanging up gives up the lock. Repeating the request with the same id keeps the place in the queue.
+      parameters:
+        - {name: id, in: query, description: Unique to the contender; random by default., schema: {type: string, maxLength: 64}}
+        - {name: ttl, in: query, schema: {type: string, default: 10s}}
+        - {name: wait, in: query, description: When to answer 202., schema: {type: string, default: 1h}}
+        - {name: try, in: query, description: Answer 409 instead of waiting., schema: {type: boolean, enum: [true]}}
+        - {name: epoch, in: query, description: The epoch in which the contender has waited before., schema: {type: string}}
+      requestBody:
+        description: The key's value while the lock is held, up to 4 KiB.
+        content:
+          application/octet-stream: {}
+      responses:
+        "200": {$ref: "#/components/responses/Contender"}
+        "202": {$ref: "#/components/responses/Contender"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "409": {$ref: "#/components/responses/Contender"}
+        "410": {$ref: "#/components/responses/Contender"}
+        "412": {$ref: "#/components/responses/NoLocks"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/QueueFull"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+        "507": {$ref: "#/components/responses/Full"}
+    put:
+      operationId: renewLock
+      summary: Restart the TTL of a holder or a waiter
+      parameters:
+        - {name: id, in: query, required: true, schema: {type: string}}
+      responses:
+        "200": {$ref: "#/components/responses/Contender"}
+        "202": {$ref: "#/components/responses/Contender"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "410": {$ref: "#/components/responses/Contender"}
+        "412": {$ref: "#/components/responses/NoLocks"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+    delete:
+      operationId: releaseLock
+      summary: Give up a lock or a place in its queue
+      parameters:
+        - {name: id, in: query, required: true, schema: {type: string}}
+      responses:
+        "200": {$ref: "#/components/responses/Contender"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "412": {$ref: "#/components/responses/NoLocks"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
 components:
   securitySchemes:
     basic: {type: http, scheme: basic}
@@ -325,7 +389,30 @@ components:
       description: The bucket, the account or the disk is full. Nothing changed.
       content:
         application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    Contender:
+      description: The contender is held or released (200), waiting (202), busy (409) or lost (410).
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Contender"}}
+    NoLocks:
+      description: The bucket's settings or the cluster's format do not allow locks.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    QueueFull:
+      description: The lock has too many waiters.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
   schemas:
+    Contender:
+      type: object
+      required: [id, state, epoch]
+      properties:
+        id: {type: string}
+        state: {enum: [held, waiting, busy, lost, released]}
+        token: {type: integer}
+        lease: {type: string}
+        reason: {enum: [held, occupied, deposed, abandoned, turn, epoch]}
+        valid_seconds: {type: number, description: The lease lasts at least this long from when the request was sent.}
+        epoch: {type: string, description: Changes when the bucket is recreated or restored.}
     Error:
       type: object
       required: [error]

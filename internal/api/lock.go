@@ -1,6 +1,10 @@
 package api
 
-import "time"
+import (
+	"cmp"
+	"fmt"
+	"time"
+)
 
 // LockSubject follows Prefix in the subjects of the lock requests:
 //
@@ -72,16 +76,21 @@ type LockAcquireRequest struct {
 }
 
 // LockWaitRequest is answered when a contender's state changes, and at the latest after Wait. It renews nothing, and an
-// unchanged state in its reply may be stale.
+// unchanged state in its reply may be stale. It fails with ErrUnavailable when the bucket's leader changes.
 type LockWaitRequest struct {
 	ID    string        `json:"id"`
 	Token uint64        `json:"token,omitempty"` // the state that the contender knows: 0 while it waits
+	Lease string        `json:"lease,omitempty"` // from the acquire; it saves the leader a round trip
 	Wait  time.Duration `json:"wait,omitempty"`
 }
 
 // LockReleaseRequest gives up a lock or a place in its queue.
 type LockReleaseRequest struct {
 	ID string `json:"id"`
+
+	// Abandon is for a gateway whose caller has hung up: the lease in the reply that it could not deliver. A held lock is then
+	// kept if the acquire was repeated, because the caller may have received the token in another reply.
+	Abandon string `json:"abandon,omitempty"`
 }
 
 // LockStatus is the state of one contender.
@@ -140,4 +149,54 @@ type LockListResponse struct {
 	Locks []LockInfo `json:"locks"`
 	Next  string     `json:"next,omitempty"`
 	Epoch string     `json:"epoch"`
+}
+
+func lockProblem(id string, wait time.Duration) string {
+	switch {
+	case id == "" || len(id) > LockIDBytesMax:
+		return fmt.Sprintf("id must be a unique string of 1 to %d bytes", LockIDBytesMax)
+	case wait < 0:
+		return "wait must not be negative"
+	}
+	return ""
+}
+
+// Problem returns why the request is invalid, or "".
+func (q *LockAcquireRequest) Problem() string {
+	switch {
+	case !ValidLeaseTTL(cmp.Or(q.TTL, LockTTLDefault)):
+		return "ttl must be whole seconds from 1s to 8760h, given in nanoseconds"
+	case q.Value != "" && len(q.Data) > 0:
+		return "value and data exclude each other"
+	case q.HolderTTL < 0 || q.HolderTTL > LeaseTTLMax || !historyWord.MatchString(q.Epoch):
+		return "epoch and holder_ttl must be those of an earlier reply"
+	}
+	return lockProblem(q.ID, q.Wait)
+}
+
+// Problem returns why the request is invalid, or "".
+func (q *LockWaitRequest) Problem() string { return lockProblem(q.ID, q.Wait) }
+
+// Problem returns why the request is invalid, or "".
+func (q *LockReleaseRequest) Problem() string {
+	if q.Abandon != "" {
+		if _, ok := ParseLeaseID(q.Abandon); !ok {
+			return "abandon must be a lease id"
+		}
+	}
+	return lockProblem(q.ID, 0)
+}
+
+// LockObstacle returns why the server cannot keep locks in a stream, or "".
+func (c *StreamConfig) LockObstacle() string {
+	switch {
+	case c.LeaseObstacle() != "":
+		return c.LeaseObstacle()
+	case c.SubjectTransform != nil && c.SubjectTransform.Destination != "":
+		return "the bucket has a subject transform"
+	// With history, a value that is exempt from the TTL would reappear when its delete marker expires.
+	case c.MaxAge > 0 && (!c.AllowMsgTTL || c.MaxMsgsPerSubject != 1):
+		return "the bucket's TTL could expire the key; use a bucket without a TTL"
+	}
+	return ""
 }

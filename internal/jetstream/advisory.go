@@ -58,6 +58,10 @@ func (c *call) audit(answer []byte) {
 	if c.route.subject == "" || !c.account.broker.Interest(auditSubject, "") {
 		return
 	}
+	request := c.body
+	if c.route.secret {
+		request = nil
+	}
 	if c.route.values && !c.refused {
 		answer, _ = json.Marshal(c.header()) // Our own type, always encodable.
 	}
@@ -69,7 +73,7 @@ func (c *call) audit(answer []byte) {
 		Request  string          `json:"request,omitempty"`
 		Response string          `json:"response"`
 		Domain   string          `json:"domain,omitempty"`
-	}{advisory.New("api_audit"), c.svc.cluster.ServerName(), c.who(), c.subject(), string(c.body), string(answer), c.svc.opts.Domain})
+	}{advisory.New("api_audit"), c.svc.cluster.ServerName(), c.who(), c.subject(), string(request), string(answer), c.svc.opts.Domain})
 }
 
 // who describes the client that has called. Of one of another server no more is known here than whose it is.

@@ -30,6 +30,7 @@ type route struct {
 	decides bool
 	reads   bool // it changes nothing
 	values  bool // a successful reply has stored values, so it stays out of the audit advisory
+	secret  bool // the same for the request, which has a value or the id of a contender
 	system  bool // it is for the system account alone
 	also    bool // it is for the system account, too, which has no streams of its own
 	servers bool // it is for other servers alone

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
@@ -29,23 +30,31 @@ type leaseCall struct {
 
 func leaseHandler(handle func(leaseCall)) func(*call) {
 	return func(c *call) {
-		found := func(cs *cluster.Stream) {
-			switch {
-			case c.blockedBy(cs): // A proposal would also make an abandoned restore look alive.
-				c.refuse(errIncomplete)
-			case (cs.Machine() == nil || !cs.Machine().LeasesOn()) && !c.svc.cluster.Understands(meta.FormatLeases):
+		c.findBucket(func(cs *cluster.Stream) {
+			if (cs.Machine() == nil || !cs.Machine().LeasesOn()) && !c.svc.cluster.Understands(meta.FormatLeases) {
 				c.refuse(api.ErrLeasesHeld)
-			default:
-				handle(leaseCall{c, cs})
+				return
 			}
-		}
-		account, name := c.account.broker.Name(), kv.StreamName(c.tokens[3])
-		if cs := c.svc.cluster.Stream(account, name); cs != nil {
-			found(cs)
+			handle(leaseCall{c, cs})
+		})
+	}
+}
+
+// findBucket passes the bucket of a lease or lock request to fn, or refuses the request.
+func (c *call) findBucket(fn func(*cluster.Stream)) {
+	found := func(cs *cluster.Stream) {
+		if c.blockedBy(cs) { // A proposal would also make an abandoned restore look alive.
+			c.refuse(errIncomplete)
 			return
 		}
-		c.findCurrent(account, name, found)
+		fn(cs)
 	}
+	account, name := c.account.broker.Name(), kv.StreamName(c.tokens[3])
+	if cs := c.svc.cluster.Stream(account, name); cs != nil {
+		found(cs)
+		return
+	}
+	c.findCurrent(account, name, found)
 }
 
 func (c leaseCall) grant() {
@@ -57,12 +66,16 @@ func (c leaseCall) grant() {
 		c.refuse(api.ErrLeaseInvalid.With("ttl must be whole seconds from 1s to 8760h, given in nanoseconds"))
 		return
 	}
-	var random [8]byte
-	_, _ = rand.Read(random[:]) // It never fails.
-	id := api.LeaseID(authz.LeaseNumber(binary.BigEndian.Uint64(random[:]), c.request.Header), req.TTL)
+	id := c.newLeaseID(req.TTL)
 	c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseGrant, id), func(*stream.Result) {
 		c.respond(&api.LeaseResponse{Header: c.header(), LeaseInfo: api.LeaseInfo{ID: id, TTL: req.TTL, Remaining: req.TTL}})
 	})
+}
+
+func (c leaseCall) newLeaseID(ttl time.Duration) string {
+	var random [8]byte
+	_, _ = rand.Read(random[:]) // It never fails.
+	return api.LeaseID(authz.LeaseNumber(binary.BigEndian.Uint64(random[:]), c.request.Header), ttl)
 }
 
 // scope returns the keys that the sender may write.
@@ -134,7 +147,7 @@ func (c leaseCall) list() {
 	}
 	c.atKeeper(func(k *lease.Keeper) {
 		c.read(c.cs, func(m *stream.Stream) {
-			leases := slices.DeleteFunc(m.Leases().Append(nil), func(l stream.Lease) bool { return l.ID <= req.After })
+			leases := slices.DeleteFunc(m.Leases().Append(nil), func(l stream.Lease) bool { return l.Timer || l.ID <= req.After })
 			slices.SortFunc(leases, func(a, b stream.Lease) int { return strings.Compare(a.ID, b.ID) })
 			page, ok := k.Describe(m, leases[:min(len(leases), leasePage)])
 			if !ok {

@@ -19,7 +19,7 @@ func (c *call) refusedInIsolation(m *broker.Msg) bool {
 	if c.svc.dismiss.Isolated() {
 		if i := c.route.stream(); i >= 0 {
 			cs = c.svc.cluster.Stream(c.account.broker.Name(), c.tokens[i])
-		} else if strings.HasPrefix(c.route.subject, "CLEAT.LEASE.") {
+		} else if strings.HasPrefix(c.route.subject, "CLEAT.LEASE.") || strings.HasPrefix(c.route.subject, api.LockSubject) {
 			cs = c.svc.cluster.Stream(c.account.broker.Name(), kv.StreamName(c.tokens[3]))
 		}
 	}

@@ -188,6 +188,7 @@ func (s *Service) StreamUpdated(cs *cluster.Stream) {
 
 // StreamStopped ends serving a stream.
 func (s *Service) StreamStopped(cs *cluster.Stream) {
+	s.orphans.remember(cs)
 	s.mu.Lock()
 	h := s.hosted[cs]
 	delete(s.hosted, cs)

@@ -21,7 +21,7 @@ import (
 // here: they have subscriptions of their own, so that a request to one there is not finds no
 // responders.
 func routes() []route {
-	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes(), leaseRoutes(), pastRoutes())
+	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes(), leaseRoutes(), lockRoutes(), pastRoutes())
 }
 
 func accountRoutes() []route {

@@ -113,6 +113,7 @@ type Service struct {
 	enablement *enablement
 	announce   announcer
 	started    atomic.Bool // Start has set cluster
+	orphans    orphanedHolders
 
 	mu       sync.RWMutex
 	hosted   map[*cluster.Stream]*hosted

@@ -83,6 +83,12 @@ const (
 	LeaseUnchecked
 	FenceIgnored
 
+	StaleRelease
+	DeposedNotAwaited
+	LockUnfair
+	TokenIsTicket
+	LockNotPassed
+
 	end
 )
 
@@ -154,6 +160,12 @@ var table = [end]struct {
 	LeaseKeepsKeys:    {"lease-keeps-keys", "the end of a lease deletes no keys, so the holder's token stays valid", "clusters elections", 10},
 	LeaseUnchecked:    {"lease-unchecked", "a write can attach its key to a lease that has ended", "clusters elections", 10},
 	FenceIgnored:      {"fence-ignored", "a fenced write is accepted with an older token", "clusters elections", 10},
+
+	StaleRelease:      {"stale-release", "a repeated release frees the lock of the next holder", "clusters queues", 10},
+	DeposedNotAwaited: {"deposed-not-awaited", "a lock whose key was deleted is granted before its holder's TTL has passed", "clusters queues", 10},
+	LockUnfair:        {"lock-unfair", "a lock passes to its latest waiter", "clusters queues", 10},
+	TokenIsTicket:     {"token-is-ticket", "a holder's token is its number in the queue instead of the key's revision", "clusters queues", 10},
+	LockNotPassed:     {"lock-not-passed", "a lock that becomes free is not passed to its waiters", "clusters queues", 10},
 }
 
 // All lists the faults.

@@ -98,6 +98,9 @@ const (
 	//
 	// Both parts are built by AppendMember, and either may be empty. A check has the key's subject, and its condition as data.
 	KindTxn Kind = 71
+
+	KindLockAcquire Kind = 72 // see Acquire
+	KindLockRelease Kind = 73 // see Release
 )
 
 // kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
@@ -194,6 +197,9 @@ func init() {
 		KindAdoptLeases:   {name: "AdoptLeases", format: 12, stores: never, apply: (*apply).applyAdoptLeases},
 		KindAuditedPurge:  {name: "AuditedPurge", format: 12, apply: (*apply).applyAuditedPurge},
 		KindTxn:           {name: "Txn", format: 12, messages: txnWrites, scope: txnKeys, apply: (*apply).applyTxn},
+
+		KindLockAcquire: {name: "LockAcquire", format: 13, auxiliary: contenderGrowth, apply: decoded(decodeAcquire, (*apply).acquire)},
+		KindLockRelease: {name: "LockRelease", format: 13, stores: never, apply: decoded(decodeRelease, (*apply).release)},
 	}
 }
 

@@ -65,6 +65,8 @@ func exampleCommands() [][]byte {
 		EncodeAdoptLeases(),
 		EncodeAuditedPurge(purge, "w"),
 		EncodeTxn([][]byte{AppendMember(nil, "$KV.b.c", nil, []byte("1"))}, [][]byte{member}),
+		(&Acquire{Subject: key, ID: "i", Lease: lease, Value: "v", Writer: "w", Try: true, Epoch: "e", HolderTTL: 1, Delay: 2}).Encode(),
+		(&Release{Subject: key, ID: "i", Writer: "w", Abandon: lease}).Encode(),
 	}
 }
 

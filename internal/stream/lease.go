@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"cmp"
 	"encoding/binary"
 	"fmt"
 	"maps"
@@ -34,18 +33,25 @@ func EncodeSessionBind(sessions []Lease) []byte {
 
 func (a *apply) leaseTable() *LeaseTable { return &a.s.leases }
 
-func (a *apply) leaseCommand(kind Kind, body []byte, r *Result) error {
-	t := a.leaseTable()
-	if !t.recorded.Swap(true) {
+// beginLeaseCommand turns leases on, and returns an error if they cannot change now.
+func (a *apply) beginLeaseCommand() *api.Error {
+	if !a.leaseTable().recorded.Swap(true) {
 		a.tx.SetAux(auxLeasesOn, []byte{1})
 	}
 	switch {
 	// During a restore, a delete marker would take the sequence of a message that is not restored yet.
 	case a.set == nil, a.set.Config.Restoring():
-		r.Err = api.ErrUnavailable
-		return nil
+		return api.ErrUnavailable
 	case a.set.Config.Sealed:
-		r.Err = api.ErrSealed
+		return api.ErrSealed
+	}
+	return nil
+}
+
+func (a *apply) leaseCommand(kind Kind, body []byte, r *Result) error {
+	t := a.leaseTable()
+	switch r.Err = a.beginLeaseCommand(); {
+	case r.Err != nil:
 		return nil
 	case kind == KindLeaseRevokeAs:
 		return a.revokeLeaseAs(body, r)
@@ -135,9 +141,7 @@ func (a *apply) endLease(e *leaseEntry, by *Revocation, r *Result) error {
 			marker.rollup, block = rollupSubject, header.AppendLine(block, header.Rollup, "sub")
 		}
 	}
-	if marker.header = append(block, "\r\n"...); a.set.audits() {
-		marker.header = WithWriter(marker.header, cmp.Or(by.Writer, api.Writer{Via: api.ViaServer}.Encode()))
-	}
+	marker.header = a.closeHeader(block, by.Writer)
 	for _, subj := range slices.Sorted(maps.Keys(e.keys)) {
 		if _, attached := e.keys[subj]; !attached { // The stream's limits removed it to make room for an earlier marker.
 			continue
@@ -156,6 +160,9 @@ func (a *apply) endLease(e *leaseEntry, by *Revocation, r *Result) error {
 		r.Purged++
 	}
 	a.leaseTable().drop(a.tx, e.ID)
+	if e.lock != "" {
+		a.lockLeaseEnded(e, reason == "expired")
+	}
 	if e.Session() {
 		a.leaseTable().noteEnded(e.Lease)
 	}

@@ -75,14 +75,15 @@ func (p *publish) takeScope() {
 // enough. If all keys were required, a more privileged user could lock the holder out by attaching a key that the
 // holder may not write.
 func (e *leaseEntry) usableBy(scope subject.Scope) bool {
-	return scope == "" || len(e.keys) == 0 || e.hasKey(scope, true)
+	return !e.Timer && (scope == "" || len(e.keys) == 0 && e.lock == "" || e.hasKey(scope, true))
 }
 
 func (e *leaseEntry) revocableBy(scope subject.Scope) bool {
-	return scope == "" || !e.hasKey(scope, false)
+	return !e.Timer && (scope == "" || !e.hasKey(scope, false))
 }
 
-// hasKey reports whether the lease has a key inside the scope or, if inside is false, a key outside it.
+// hasKey reports whether the lease has a key inside the scope or, if inside is false, a key outside it. The key of a
+// lock counts even while the contender waits.
 func (e *leaseEntry) hasKey(scope subject.Scope, inside bool) bool {
 	has := scope.Matcher()
 	for subj := range e.keys { // order: any will do
@@ -90,7 +91,7 @@ func (e *leaseEntry) hasKey(scope subject.Scope, inside bool) bool {
 			return true
 		}
 	}
-	return false
+	return e.lock != "" && has(e.lock) == inside
 }
 
 // Usable reports whether a sender may renew a lease and attach keys to it. It is true if there is no such lease.

@@ -33,6 +33,9 @@ type Lease struct {
 	TTL  time.Duration // 0 for a session, which follows the bucket's configuration
 	Keys int
 
+	// Timer marks a lease that measures a wait of a lock. Clients can neither see nor use it.
+	Timer bool
+
 	// Extensions counts the leader changes since the last logged renewal. Each of the first LeaseExtensionsMax new
 	// leaders restarts the TTL and records the new deadline, in log time, in Until. Once Extensions exceeds that
 	// maximum, new leaders enforce Until.
@@ -83,6 +86,9 @@ type LeaseTable struct {
 type leaseEntry struct {
 	Lease
 	keys map[string]struct{}
+
+	// lock is the subject of the lock that the lease belongs to, or "". contender is empty for its timer.
+	lock, contender string
 }
 
 // Leases returns the stream's leases.
@@ -194,6 +200,17 @@ func (t *LeaseTable) save(tx storage.Tx, l Lease) *leaseEntry {
 	e.Lease = l
 	t.version.Add(1)
 	return e
+}
+
+// bind links a lease to a lock, and reports whether the lease exists. The link is stored in the lock's records.
+func (t *LeaseTable) bind(id, lock, contender string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.byID[id]
+	if e != nil {
+		e.lock, e.contender, e.Timer = lock, contender, contender == ""
+	}
+	return e != nil
 }
 
 // drop removes a lease that has no keys, unless it is gone already.

@@ -49,6 +49,7 @@ type Stream struct {
 	consumers consumer.Registry
 	schedules schedules
 	leases    LeaseTable
+	locks     LockTable
 	dedup     dedup
 	sizes     recordSizes
 	markers   markerIndex
@@ -115,6 +116,9 @@ func (s *Stream) load() (err error) {
 		return err
 	}
 	if err := s.leases.load(s.engine); err != nil {
+		return err
+	}
+	if err := s.locks.load(s.engine, &s.leases); err != nil {
 		return err
 	}
 	if planted.DedupForgotten.On() {
@@ -225,7 +229,11 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 			s.prefetch(tx, commands[i:min(i+storage.PrefetchMax, len(commands))])
 		}
 		results[i] = &values[i]
-		if err := a.execute(c, &values[i]); err != nil {
+		err := a.execute(c, &values[i])
+		if err == nil && len(s.locks.dirty) > 0 {
+			err = a.settleLocks(&values[i])
+		}
+		if err != nil {
 			a.tx.Discard()
 			return nil, err
 		}
@@ -269,6 +277,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 		s.removals.Append(r)
 	}
 	s.markers.commit()
+	s.locks.notify()
 	s.observers.tell(s.engine, s.events)
 	s.observers.purges.notify(s.engine, a.purges)
 	if a.freeze {

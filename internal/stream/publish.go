@@ -181,6 +181,9 @@ func (a *apply) checkExpectations(p *publish) *api.Error {
 	if refused := a.checkLease(p); refused != nil {
 		return refused
 	}
+	if p.header != nil && a.s.locks.refusesClaim(p) {
+		return api.ErrWrongLastSequence.With(p.prior.Last)
+	}
 	if len(m.ExpectedSubjectSeq) > 0 {
 		last := a.lastOn(p)
 		if planted.FenceIgnored.On() && len(m.ExpectedSubject) > 0 {
@@ -313,6 +316,7 @@ func (a *apply) store(p *publish, r *Result) error {
 	}
 	a.s.written.Add(msg.Size())
 	a.attachKey(p)
+	a.s.locks.touch(p.name)
 	a.rememberID(p.parsed.MsgID, &msg)
 	r.Seq = msg.Seq
 	if again := a.set.republish.make(&msg, p.prior.Last); again != nil {

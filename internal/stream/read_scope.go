@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -72,6 +73,9 @@ func (set *settings) affectsAny(members []publishParts, key func([]byte)) (all b
 // affects is ReadScope.Affects for one message.
 func (set *settings) affects(p publishParts, key func([]byte)) (all bool) {
 	key(p.subject)
+	if bytes.HasSuffix(p.subject, []byte(kv.LockGuardSuffix)) || bytes.HasSuffix(p.subject, []byte(kv.LockQueueSuffix)) {
+		return true // It may free a lock, which is then granted.
+	}
 	c := &set.Config
 	evicts := c.Discard == api.DiscardOld && (c.MaxMsgs > 0 || c.MaxBytes > 0)
 	// A message whose subject has wildcards can remove every key that it matches, by a rollup or by expiry.

@@ -26,6 +26,7 @@ func (a *apply) removed(seq uint64, subj string) {
 	a.s.events = append(a.s.events, Event{Seq: seq, Subject: subj, Removed: true})
 	a.s.observers.changes.remove(a.tx, seq, subj)
 	a.keyRemoved(subj)
+	a.s.locks.touch(subj)
 	a.noteVanished(seq, subj)
 	a.indexRemoved(seq, subj)
 }

@@ -229,7 +229,8 @@ type LeafInfoJSON struct {
 	SystemAccount bool          `json:"acc_is_sys,omitempty"`
 	Compression   string        `json:"compression,omitempty"`       // only nats-server sends it
 	ChecksKeys    bool          `json:"cleat_checks_keys,omitempty"` // see LeafConnectJSON
-	Content       bool          `json:"cleat_content,omitempty"`     // likewise
+	ChecksLocks   bool          `json:"cleat_checks_locks,omitempty"`
+	Content       bool          `json:"cleat_content,omitempty"` // likewise
 	APILevel      int           `json:"api_lvl,omitempty"`
 	Import        *LeafSubjects `json:"import,omitempty"` // the subjects that the dialing server may receive
 	Export        *LeafSubjects `json:"export,omitempty"` // the subjects that it may send
@@ -262,11 +263,12 @@ type LeafConnectJSON struct {
 	Isolate       bool     `json:"isolate,omitempty"`
 	RemoteAccount string   `json:"remote_account,omitempty"` // the account on the dialing server
 	Protocol      int      `json:"protocol,omitempty"`
-	Lang          string   `json:"lang,omitempty"`              // only clients send it, so it reveals a client on the wrong port
-	Gateway       string   `json:"gateway,omitempty"`           // only gateways send it, so it reveals a gateway on the wrong port
-	Compression   string   `json:"compress_mode,omitempty"`     // only nats-server sends it
-	ChecksKeys    bool     `json:"cleat_checks_keys,omitempty"` // the sender authorizes the keys in its users' $JS.API.CLEAT requests
-	Content       bool     `json:"cleat_content,omitempty"`     // the sender reports which messages may carry a bucket's data
+	Lang          string   `json:"lang,omitempty"`               // only clients send it, so it reveals a client on the wrong port
+	Gateway       string   `json:"gateway,omitempty"`            // only gateways send it, so it reveals a gateway on the wrong port
+	Compression   string   `json:"compress_mode,omitempty"`      // only nats-server sends it
+	ChecksKeys    bool     `json:"cleat_checks_keys,omitempty"`  // the sender authorizes the keys in its users' $JS.API.CLEAT requests
+	ChecksLocks   bool     `json:"cleat_checks_locks,omitempty"` // that includes the lock requests
+	Content       bool     `json:"cleat_content,omitempty"`      // the sender reports which messages may carry a bucket's data
 }
 
 // ackPrefix begins the reply subject of a message that a consumer delivers.

@@ -179,6 +179,9 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	if !connect.Hub && !checksKeys(connect.ChecksKeys, connect.Version, connect.Protocol, connect.Compression) {
 		c.perms.receiveKeys.Unchecked(c.client, c.beyond.Cluster)
 	}
+	if !connect.Hub && !connect.ChecksLocks {
+		c.perms.receiveKeys.RefuseLocks()
+	}
 	c.closeDuplicates()
 	c.client.Send(nil, string(c.infoLine(&wire.LeafInfoJSON{
 		ConnectInfo: true, RemoteAccount: id.Account, SystemAccount: c.client.Account() == o.Broker.System(),
@@ -202,7 +205,7 @@ func (c *conn) infoLine(i *wire.LeafInfoJSON) []byte {
 	i.Proto, i.Headers, i.AuthRequired, i.MaxPayload = tracingProtocol, !o.NoHeaders, true, int64(c.PayloadMax())
 	i.JetStream, i.Domain, i.APILevel, i.Cluster = o.JetStream, o.Domain, o.APILevel, o.Cluster
 	i.Host, i.Port = o.Listen.Host, port(c.svc.Addr())
-	i.ClientID, i.Nonce, i.ChecksKeys, i.Content = c.id, c.nonce, true, true
+	i.ClientID, i.Nonce, i.ChecksKeys, i.ChecksLocks, i.Content = c.id, c.nonce, true, true, true
 	i.TLSRequired = o.Listen.TLS != nil
 	i.TLSVerify = i.TLSRequired && o.Listen.TLS.Config().ClientAuth == tls.RequireAndVerifyClientCert
 	i.LeafURLs = c.svc.clusterURLs()

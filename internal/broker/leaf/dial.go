@@ -62,6 +62,9 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	if r.Hub && !checksKeys(info.ChecksKeys, info.Version, info.Proto, info.Compression) {
 		c.perms.receiveKeys.Unchecked(c.client, c.beyond.Cluster)
 	}
+	if r.Hub && !info.ChecksLocks {
+		c.perms.receiveKeys.RefuseLocks()
+	}
 	c.start(info.JetStream)
 	return nil
 }
@@ -123,7 +126,7 @@ func (c *conn) connectLine(u *url.URL) ([]byte, error) {
 	connect := wire.LeafConnectJSON{
 		Version: o.Version, ServerID: o.ServerID, Name: o.ServerName, Domain: o.Domain, Cluster: o.origin(), Hub: r.Hub,
 		Headers: c.headers, JetStream: o.JetStream, DenyPub: r.DenyImports, Isolate: r.AskIsolate,
-		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol, ChecksKeys: true, Content: true,
+		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol, ChecksKeys: true, ChecksLocks: true, Content: true,
 	}
 	if u.User != nil {
 		connect.User = u.User.Username()

@@ -25,6 +25,8 @@ type Link struct {
 	// requests. user is then the user that the remote server has logged in as.
 	unchecked string
 	user      Sender
+
+	refusesLocks bool
 }
 
 // NewLink returns the Link for a leaf connection of an account, with the given deny list. Invalid entries match
@@ -50,9 +52,14 @@ func (l *Link) Unchecked(c *broker.Client, cluster string) {
 	l.user = clientIn(c, c.Account(), "")
 }
 
+// RefuseLocks marks the link as receiving from a leaf node that has not declared that it checks lock requests.
+func (l *Link) RefuseLocks() { l.refusesLocks = true }
+
+var errLocksUnchecked = api.ErrLockUnsupported.With("the leaf node does not check its users' lock requests; upgrade it to cleat 0.6")
+
 // Admit authorizes a message that is about to cross the link. The caller has checked its subject against the deny list.
 func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
-	if l.by.rights == nil && (l.unchecked == "" || !strings.Contains(subj, ".CLEAT.")) {
+	if l.by.rights == nil && (l.unchecked == "" && !l.refusesLocks || !strings.Contains(subj, ".CLEAT.")) {
 		return v
 	}
 	r, ok := Parse(subj, hdr, body)
@@ -62,6 +69,9 @@ func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
 	by := l.by
 	by.remote = cmp.Or(r.prefix, api.Prefix)
 	refused := by.Decide(&r)
+	if l.refusesLocks && strings.HasPrefix(r.subject, api.Prefix+api.LockSubject) {
+		refused = errLocksUnchecked
+	}
 	if refused == nil && l.unchecked != "" && r.extension() {
 		refused = l.fromUnchecked(&r)
 	}

@@ -59,6 +59,10 @@ var kinds = []kind{
 	{subject: "DIRECT.GET.*", action: grant.Read, keys: getKeys, reply: statusReply},
 	{subject: "STREAM.MSG.GET.*", action: grant.Read, keys: getKeys},
 	{subject: "CLEAT.LEASE.RENEW.*.*", byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseUseDenied},
+	{subject: api.LockSubject + "ACQUIRE.*.>", byBucket: true, action: grant.Write},
+	{subject: api.LockSubject + "RELEASE.*.>", byBucket: true, action: grant.Write},
+	{subject: api.LockSubject + "WAIT.*.>", byBucket: true, action: grant.Write},
+	{subject: api.LockSubject + "RENEW.*", byBucket: true, action: grant.Write, extent: some},
 	{subject: "CONSUMER.MSG.NEXT.*.*", action: grant.Read, extent: some, owned: true, reply: statusReply},
 
 	{subject: "STREAM.INFO.*", extent: open, keys: infoKeys},
@@ -82,6 +86,7 @@ var kinds = []kind{
 	{subject: leaseGrant, byBucket: true, action: grant.Write, extent: some},
 	{subject: leaseRevoke, byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseRevokeDenied},
 	{subject: "CLEAT.LEASE.LIST.*", byBucket: true, extent: open, keys: leaseListKeys},
+	{subject: api.LockSubject + "LIST.*.>", byBucket: true, action: grant.Read, extent: narrowed},
 
 	{subject: "STREAM.CREATE.*", action: grant.Admin, keys: configKeys, declares: true},
 	{subject: "STREAM.UPDATE.*", action: grant.Admin, keys: configKeys, declares: true},
@@ -221,7 +226,7 @@ func (r *Request) declare(list []kind, subj string) {
 	}
 	name, filter, _ := strings.Cut(subj[at:], ".")
 	if r.stream = name; k.byBucket {
-		r.stream = kv.StreamName(name)
+		r.stream, filter = kv.StreamName(name), kv.Subject(name, filter)
 	}
 	if bucket, ok := kv.BucketName(r.stream); ok {
 		r.bucket = bucket

@@ -43,6 +43,7 @@ type Keeper struct {
 	running atomic.Bool // the run goroutine is active
 	stopped chan struct{}
 	stop    sync.Once
+	polls   polls
 
 	mu        sync.Mutex
 	term      uint64 // the Raft term that the fields below belong to
@@ -90,10 +91,14 @@ func (k *Keeper) Applied() {
 }
 
 // Stop ends the keeper.
-func (k *Keeper) Stop() { k.stop.Do(func() { close(k.stopped) }) }
+func (k *Keeper) Stop() {
+	k.stop.Do(func() { close(k.stopped) })
+	k.polls.interrupt(true)
+}
 
-// LeaderChanged discards the deadlines of an earlier term.
+// LeaderChanged discards the deadlines of an earlier term, and answers the requests that wait for locks.
 func (k *Keeper) LeaderChanged() {
+	k.polls.interrupt(false)
 	if m := k.stream.Machine(); m != nil {
 		k.mu.Lock()
 		k.enter(k.stream.Term(), m)

@@ -25,9 +25,8 @@ type Renewal struct {
 // Renew restarts the TTLs of a batch of leases and records each outcome. It calls done once the renewals are safe:
 // neither this leader nor a later one can expire a renewed lease before its full TTL has passed.
 func (k *Keeper) Renew(batch []Renewal, done func()) {
-	cs := k.stream
-	m, term := cs.Machine(), cs.Term()
-	finish := func(err error) {
+	m := k.stream.Machine()
+	k.renew(m, k.stream.Term(), batch, func(err error) {
 		for i := range batch {
 			if r := &batch[i]; err != nil {
 				r.Err = api.ErrUnavailable
@@ -38,12 +37,16 @@ func (k *Keeper) Renew(batch []Renewal, done func()) {
 			}
 		}
 		done()
-	}
+	})
+}
+
+// renew extends the deadlines, and calls finish(nil) once that is safe.
+func (k *Keeper) renew(m *stream.Stream, term uint64, batch []Renewal, finish func(error)) {
 	switch logged, leads := k.extend(m, term, batch); {
 	case !leads:
 		finish(cluster.ErrUnavailable)
 	case len(logged) > 0:
-		cs.ProposeIn(term, stream.EncodeLeases(stream.KindLeaseRenewed, logged...), cluster.WaiterFunc(func(_ any, err error) { finish(err) }))
+		k.stream.ProposeIn(term, stream.EncodeLeases(stream.KindLeaseRenewed, logged...), cluster.WaiterFunc(func(_ any, err error) { finish(err) }))
 	default:
 		k.confirm(term, finish)
 	}
@@ -65,7 +68,7 @@ func (k *Keeper) extend(m *stream.Stream, term uint64, batch []Renewal) (logged 
 			continue
 		}
 		switch d := k.deadline(&l, l.TTL, now); {
-		case r.Scope != "" && !m.Leases().Usable(r.ID, r.Scope):
+		case l.Timer, r.Scope != "" && !m.Leases().Usable(r.ID, r.Scope):
 			r.Err = api.ErrLeaseUseDenied
 		case d.ending:
 			r.Err = api.ErrUnavailable
