@@ -150,6 +150,22 @@ var extensionOperations = []struct {
 		wantAPIError(t, b.lease(t, "REVOKE", id), revoke)
 		b.expect(t, adminKey, left)
 	}},
+	{"lock", func(t *testing.T, b extendedBucket) {
+		var first, second api.LockResponse
+		var renewed api.LockRenewResponse
+		ask := func(verb, key, body string, reply any) {
+			t.Helper()
+			wantAPIError(t, b.atOrigin(t, api.LockSubject+verb+"."+b.route.name+key, body, reply), nil)
+		}
+		ask("ACQUIRE", ".lock", `{"id":"a","ttl":3600000000000}`, &first)
+		ask("ACQUIRE", ".lock", `{"id":"b","ttl":3600000000000,"value":"b","wait":1000000}`, &second)
+		equal(t, "states", first.State+" "+second.State, "held waiting")
+		ask("RELEASE", ".lock", `{"id":"a"}`, nil)
+		ask("RENEW", "", `{"locks":[{"key":"lock","id":"b"}]}`, &renewed)
+		equal(t, "the token rises", renewed.Locks[0].Token > first.Token, true)
+		b.expect(t, "lock", "b")
+		ask("RELEASE", ".lock", `{"id":"b"}`, nil)
+	}},
 	{"range and delete by filter", func(t *testing.T, b extendedBucket) {
 		for _, key := range []string{"range.c", "range.tmp.b", "range.a", "range.tmp.a"} {
 			b.put(t, key, "v")

@@ -50,6 +50,14 @@ func TestRollingUpgradeWithLeases(t *testing.T) {
 			continue
 		}
 		eventually(t, "the extensions are enabled", func() bool { _, err := admin.UpdateStream(testContext(t), cfg); return err == nil })
+		release := &nats.Msg{Subject: api.Prefix + api.LockSubject + "RELEASE." + name + ".lock", Data: []byte(`{"id":"a"}`)}
+		eventually(t, "lock requests are refused until the last server is upgraded", func() bool {
+			refused := requestAPI(t, owner, release, nil)
+			if step == len(servers)-1 {
+				return refused == nil
+			}
+			return refused != nil && refused.Is(api.ErrLockUnsupported)
+		})
 		for i, via := range servers {
 			nc, js := open(via, "minimal")
 			b := extendedBucket{&routedBucket{nc: nc, owner: owner, putPrefix: "$KV." + name + ".", catchUp: func(*testing.T) {}}, kvRoute{name: name, user: "minimal"}}
@@ -57,7 +65,8 @@ func TestRollingUpgradeWithLeases(t *testing.T) {
 			b.origin, err = admin.KeyValue(testContext(t), name)
 			must(t, err)
 			for _, op := range extensionOperations {
-				if op.name != "lease of another user" || step == len(servers)-1 { // An old server does not check.
+				// An old server neither checks the user of a lease nor keeps locks.
+				if op.name != "lease of another user" && op.name != "lock" || step == len(servers)-1 {
 					t.Run(fmt.Sprintf("%d upgraded/n%d/%s", step+1, i, op.name), func(t *testing.T) { op.run(t, b) })
 				}
 			}

@@ -52,6 +52,7 @@ type tenure struct {
 	firstTerm, lastTerm uint64 // before the grant, and after the acquisition
 
 	requested, acquired time.Time
+	queued              time.Time // when a queuer learned that it has a place
 	validUntil          time.Time // promised by the grant and the confirmed renewals, and cut short by a revocation
 	doubtful            bool      // a renewal may still be on its way
 	fenced              []uint64  // the revisions of its acknowledged fenced writes
@@ -61,9 +62,11 @@ func (t *tenure) String() string {
 	return fmt.Sprintf("%s (lease %s, token %d)", t.name, t.lease, t.token)
 }
 
-func TestLeases(t *testing.T) {
+func TestLeases(t *testing.T) { runContenders(t, "elections") }
+
+func runContenders(t *testing.T, actor string) {
 	defer func(faults string) { *only = faults }(*only)
-	*only = "elections"
+	*only = actor
 	script(t, 1, 3, func(t *testing.T, w *world) {
 		w.harm(*span)
 		w.resting.Store(true)
@@ -96,11 +99,10 @@ func (w *world) mayHave(fault string) bool {
 	return slices.Contains(strings.Fields(*only), fault) || *only == "" && w.randomOf(fault).IntN(10) < 6
 }
 
-// contend starts the contenders, which are judged after the other clients. Their bucket is not one of w.buckets, because
-// its revisions are not in a history.
-func (a *actor) contend() *locking {
+// newLocking creates the bucket of a lock. It is not one of w.buckets, because its revisions are not in a history.
+func (a *actor) newLocking(name string) *locking {
 	w := a.w
-	b := &bucket{Bucket: kv.Bucket{Name: "locks", Engine: []string{"file", "rocksdb"}[w.seed%2], History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+	b := &bucket{Bucket: kv.Bucket{Name: name, Engine: []string{"file", "rocksdb"}[w.seed%2], History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	cfg := b.StreamConfig()
 	cfg.MaxMsgsPerSubject = 1 << 20 // The judge needs every revision.
 	if !w.within(longest, "create "+b.Name, func() error {
@@ -109,7 +111,15 @@ func (a *actor) contend() *locking {
 	}) {
 		return nil
 	}
-	l := &locking{bucket: b, wrongClocks: w.mayHave("clocks") || w.mayHave("excursions")}
+	return &locking{bucket: b, wrongClocks: w.mayHave("clocks") || w.mayHave("excursions")}
+}
+
+// contend starts the contenders, which are judged after the other clients.
+func (a *actor) contend() *locking {
+	w, l := a.w, a.newLocking("locks")
+	if l == nil {
+		return nil
+	}
 	var clients sync.WaitGroup
 	for i := range contenders {
 		c := &contender{w: w, l: l, name: fmt.Sprint("l", i+1), random: rand.New(rand.NewPCG(w.seed, 2600+uint64(i)))}
@@ -189,13 +199,17 @@ func (c *contender) acquire(name string) *tenure {
 		return nil
 	}
 	t.acquired, t.lastTerm = time.Now(), c.term()
+	c.record(t)
+	return t
+}
+
+func (c *contender) record(t *tenure) {
 	c.w.asked.Add(1)
 	c.w.answered.Add(1)
 	c.w.note("%s has the lock for %s", t, t.ttl)
 	c.l.mu.Lock()
 	defer c.l.mu.Unlock()
 	c.l.tenures = append(c.l.tenures, t)
-	return t
 }
 
 // hold renews the lease for a while, and reports whether it may still exist.
