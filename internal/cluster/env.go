@@ -71,30 +71,60 @@ func (e env) Send(messages []replica.Outgoing) {
 		homes = append(homes, e.route(o))
 	}
 	for first, to := range homes {
-		if to == 0 {
-			continue
+		if to != 0 {
+			e.sendTo(to, messages[first:], homes[first:])
 		}
-		for i := first; i < len(homes); {
-			// Raft tolerates lost messages.
-			err := e.c.Transport.Queue(to, peer.LaneRaft, peer.KindRaft, func(b []byte) []byte {
-				for start := len(b); i < len(homes) && (homes[i] != to || len(b)-start < raftFrameBytes); i++ {
-					if homes[i] == to {
-						b = peer.AppendMessage(b, uint64(messages[i].From.Group()), messages[i].Message)
-					}
-				}
-				return b
-			})
-			if err != nil {
-				break
-			}
-		}
-		e.c.Transport.Flush(to, peer.LaneRaft)
-		for i := first; i < len(homes); i++ {
-			if homes[i] == to {
-				homes[i] = 0
+	}
+}
+
+// sendTo sends the messages whose home is the given server, and clears their homes.
+//
+// While the link has room, the messages of all groups share a frame. No append is waiting for its turn then, so none can
+// be overtaken. Otherwise each message goes into its flow.
+func (e env) sendTo(server uint64, messages []replica.Outgoing, homes []uint64) {
+	bytes := 0
+	for i, o := range messages {
+		if homes[i] == server {
+			for _, entry := range o.Message.Entries {
+				bytes += len(entry.Data)
 			}
 		}
 	}
+	fits := bytes < e.c.Transport.Room(server, peer.LaneRaft)
+	for first := range homes {
+		if homes[first] != server {
+			continue
+		}
+		flow := peer.Urgent
+		if !fits {
+			flow = raftFlow(messages[first])
+		}
+		// Raft tolerates lost messages.
+		_ = e.c.Transport.Queue(server, peer.LaneRaft, flow, peer.KindRaft, func(b []byte) []byte {
+			for i, start := first, len(b); i < len(homes) && len(b)-start < raftFrameBytes; i++ {
+				if homes[i] != server {
+					continue
+				}
+				// An append that may have to wait gets its own frame, because the follower sees only complete frames.
+				if i > first && !fits && (flow != peer.Urgent || raftFlow(messages[i]) != flow) {
+					break
+				}
+				b, homes[i] = peer.AppendMessage(b, uint64(messages[i].From.Group()), messages[i].Message), 0
+			}
+			return b
+		})
+		homes[first] = 0
+	}
+	e.c.Transport.Flush(server, peer.LaneRaft)
+}
+
+// raftFlow returns a message's flow on a full link. Raft is safe in any order, but a follower rejects an append that has
+// overtaken another, and a leader's successor needs the appends to win. Heartbeats, votes and reads need not wait.
+func raftFlow(o replica.Outgoing) peer.Flow {
+	if t := o.Message.GetType(); t == pb.MsgApp || t == pb.MsgTimeoutNow {
+		return peer.GroupFlow(uint64(o.From.Group()))
+	}
+	return peer.Urgent
 }
 
 // route returns the server to send a message to. It returns 0 if the message is dropped, or starts a snapshot transfer.

@@ -36,13 +36,20 @@ func (l requestLane) Reachable(server uint64) bool {
 	return l.Peers.Reachable(server) && !l.LacksJetStream(server)
 }
 
-func (l requestLane) Ask(to uint64, kind peer.Kind, head, body []byte) error {
-	return l.AskPeer(to, peer.LaneRequests, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
+func (l requestLane) Ask(to uint64, flow peer.Flow, kind peer.Kind, head, body []byte) error {
+	return l.AskPeer(to, peer.LaneRequests, flow, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
 }
 
+// largeReplyBytes is the size above which a reply to an API request lets shorter replies overtake it.
+const largeReplyBytes = 4 << 10
+
 func (l requestLane) Reply(to uint64, kind peer.Kind, head, body []byte) {
+	flow := peer.FlowReplies
+	if kind == peer.KindAnswer && len(body) > largeReplyBytes {
+		flow = peer.FlowLargeReplies
+	}
 	// A failure to send is ignored: the requester gets no reply, and reports that the outcome is unknown.
-	_ = l.Transport.Queue(to, peer.LaneRequests, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
+	_ = l.Transport.Queue(to, peer.LaneRequests, flow, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
 }
 
 // routed adapts a group to forward.Group.

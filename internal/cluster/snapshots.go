@@ -90,7 +90,7 @@ func newSnapshots(h *host.Host, p *peers.Peers, reg *registry, ledger *quota.Led
 }
 
 func (s *snapshots) post(server uint64, frame []byte) error {
-	err := s.peers.SendPeer(server, peer.LaneBulk, peer.KindSnapshot, func(b []byte) []byte { return append(b, frame...) })
+	err := s.peers.SendFlow(server, peer.LaneBulk, peer.FlowSnapshots, peer.KindSnapshot, func(b []byte) []byte { return append(b, frame...) })
 	if errors.Is(err, peer.ErrFull) {
 		return transfer.ErrFull
 	}

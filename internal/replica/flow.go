@@ -11,6 +11,9 @@ import (
 // heartbeatsMax is how many heartbeats a member may leave unanswered before it is limited to one per tick.
 const heartbeatsMax = 16
 
+// repeatBytesMax is the size of the largest append that is repeated before the member has responded to it.
+const repeatBytesMax = 4 << 10
+
 // memberFlow defers or drops some of Raft's messages to one member. This is safe because Raft treats them as lost and
 // resends.
 //
@@ -36,9 +39,11 @@ type memberFlow struct {
 	agreed   bool   // the member accepted the last offer to quiesce
 	repeated uint64 // shard tick at which it last accepted
 
-	probe     uint64 // index preceding the entries sent last
-	probeTerm uint64 // the term in which they were sent
-	probeTick uint64
+	probe        uint64 // index preceding the entries sent last
+	probeTerm    uint64 // the term in which they were sent
+	probeTick    uint64
+	probeOpen    bool // those entries are large, and the member has not responded since
+	probeEmptied bool // their append was repeated without them
 }
 
 // flow controls which messages this member sends to the others, and when.
@@ -83,8 +88,16 @@ func (f *flow) holdBack(m *pb.Message) bool {
 			f.deferCommitUpdate(p, m)
 			return true
 		}
-		if p.probe == m.GetIndex() && p.probeTerm == m.GetTerm() && f.r.ticks-p.probeTick < heartbeatTicks {
+		repeated := p.probe == m.GetIndex() && p.probeTerm == m.GetTerm()
+		switch {
+		case repeated && f.r.ticks-p.probeTick < heartbeatTicks:
 			return true
+		case repeated && p.probeOpen:
+			// Heartbeats overtake large appends, so the first copy is probably still in flight. If it was lost, the
+			// response to an empty append shows that; see endsProbe.
+			m.Entries, p.probeEmptied = nil, true
+		default:
+			p.probeOpen, p.probeEmptied = largeAppend(m), false
 		}
 		p.probe, p.probeTerm, p.probeTick = m.GetIndex(), m.GetTerm(), f.r.ticks
 		p.commitUpdate = nil // This append carries the commit index.
@@ -93,6 +106,34 @@ func (f *flow) holdBack(m *pb.Message) bool {
 		f.flushMember(f.to(m.GetTo()), &f.r.shard.out) // The reader needs the commit update.
 	}
 	return false
+}
+
+// largeAppend reports whether an append is too large to repeat after every heartbeat.
+func largeAppend(m *pb.Message) bool {
+	bytes := 0
+	for _, e := range m.Entries {
+		bytes += len(e.Data)
+	}
+	return bytes > repeatBytesMax
+}
+
+// endsProbe allows the last entries to be sent again once the member has responded. The rejection of an earlier append
+// does not count, because Raft ignores it.
+//
+// It reports whether the response is to an emptied append whose entries the member lacks. Raft must not see that one: it
+// would stop probing, and send its whole window to a member that may be dropping entries because its disk is full.
+func (f *flow) endsProbe(m *pb.Message) (hide bool) {
+	if m.GetType() != pb.MsgAppResp {
+		return false
+	}
+	p := f.to(m.GetFrom())
+	own := m.GetIndex() == p.probe && m.GetTerm() == p.probeTerm
+	if m.GetReject() && !own {
+		return false
+	}
+	hide = p.probeEmptied && own && !m.GetReject()
+	p.probeOpen, p.probeEmptied = false, false
+	return hide
 }
 
 // redundantHeartbeat reports whether a periodic heartbeat would tell neither side anything, because the member has

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -69,13 +70,23 @@ func TestStoppedMemberIsNotFlooded(t *testing.T) {
 	if n := entriesTo(b.sent, 3); n == 0 || n > 100 {
 		t.Errorf("%d entries were sent to a member that lacks 50", n)
 	}
-	// What was held back, or lost, is sent again after a while.
-	for range heartbeatTicks {
-		b.shard.Turn(true)
+	heartbeat := func() {
+		for range heartbeatTicks {
+			b.shard.Turn(true)
+		}
+		b.sent = nil
+		b.shard.Receive(r, &pb.Message{Type: pb.MsgHeartbeatResp.Enum(), From: new(uint64(3)), To: new(uint64(1)), Term: new(r.Status().Term)})
+		b.shard.Turn(false)
 	}
-	b.sent = nil
-	b.shard.Receive(r, &pb.Message{Type: pb.MsgHeartbeatResp.Enum(), From: new(uint64(3)), To: new(uint64(1)), Term: new(r.Status().Term)})
-	b.shard.Turn(false)
+	// On a slow link, heartbeats overtake the entries. They are repeated only when an empty append shows their loss.
+	heartbeat()
+	i := slices.IndexFunc(b.sent, func(o Outgoing) bool { return o.Message.GetTo() == 3 && o.Message.GetType() == pb.MsgApp })
+	if n := entriesTo(b.sent, 3); i < 0 || n > 0 {
+		t.Fatalf("want an empty append, got %d entries in %d messages", n, len(b.sent))
+	}
+	empty := b.sent[i].Message
+	b.shard.Receive(r, &pb.Message{Type: pb.MsgAppResp.Enum(), From: empty.To, To: empty.From, Term: empty.Term, Index: empty.Index})
+	heartbeat()
 	if entriesTo(b.sent, 3) == 0 {
 		t.Error("a lost message is never sent again")
 	}

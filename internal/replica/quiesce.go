@@ -214,6 +214,9 @@ func (s *Shard) receive(r *Replica, m *pb.Message) {
 	from := m.GetFrom()
 	r.flow.noteReceived(from)
 	r.flow.noteAck(m)
+	if r.flow.endsProbe(m) {
+		return
+	}
 	if at, ok := committedOf(m); ok {
 		r.learnCommitted(from, at)
 		s.mark(r)

@@ -166,7 +166,8 @@ func (r *relay) take(s service, m broker.Msg) {
 func (r *relay) forward(s service, m *broker.Msg, sole bool) {
 	gateway := r.gateway.Load()
 	sender := r.withOwner(r.senders.encode(m.Client, sole), m, gateway)
-	r.routes.send(gateway, peer.KindRelayed, func(b []byte) []byte {
+	// Like any routed message, it is dropped if the gateway is unreachable or its queue is full.
+	_ = r.routes.cluster.SendFlow(gateway, peer.LaneRequests, flowOf(s.account, m.Subject, m), peer.KindRelayed, func(b []byte) []byte {
 		b = appendStrings(fields.AppendBytes(b, sender), s.account.Name(), s.subject, m.Subject, m.Bears, m.Reply)
 		return append(fields.AppendBytes(b, m.Header), m.Data...)
 	})

@@ -45,6 +45,7 @@ type servers interface {
 	PeerName(server uint64) string
 	Reachable(server uint64) bool
 	SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
+	SendFlow(server uint64, lane peer.Lane, flow peer.Flow, kind peer.Kind, build func([]byte) []byte) error
 }
 
 // interest describes a subscription that is announced to other servers. cluster is empty for a client's subscription.
@@ -367,7 +368,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	} else if origin != "" && f.r.supportsLeaves(f.server) {
 		kind = peer.KindLeafMessage
 	}
-	err := f.r.cluster.SendPeer(f.server, peer.LaneRequests, kind, func(b []byte) []byte {
+	err := f.r.cluster.SendFlow(f.server, peer.LaneRequests, flowOf(a, to, m), kind, func(b []byte) []byte {
 		if kind != peer.KindMessage {
 			b = appendStrings(b, origin)
 		}

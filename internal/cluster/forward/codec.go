@@ -33,6 +33,8 @@ const anyTerm = 0
 //	outcome: | id 8 | status 1 | result, or after errNoLeader: leader 8 | [term 8] |
 type commandHeader struct{ id, group, incarnation, epoch, unreached, term, order uint64 }
 
+func (h *commandHeader) flow() peer.Flow { return peer.GroupFlow(h.group) }
+
 func (h *commandHeader) kind() peer.Kind {
 	if h.term == anyTerm {
 		return peer.KindCommand

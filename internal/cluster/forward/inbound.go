@@ -86,7 +86,7 @@ func (s *inbound) propose(p stream.Proposal) error {
 func (s *inbound) relay(p stream.Proposal) error {
 	h := s.commandHeader
 	h.unreached = 0
-	if s.router.send(pending{to: s.unreached, deadline: time.Now().Add(ReplyTimeout), call: relayed{s}}, h.kind(), h.appendTo(nil), p.Encoded) != nil {
+	if s.router.send(pending{to: s.unreached, deadline: time.Now().Add(ReplyTimeout), call: relayed{s}}, h.flow(), h.kind(), h.appendTo(nil), p.Encoded) != nil {
 		return errNoLeader
 	}
 	return nil

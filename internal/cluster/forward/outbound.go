@@ -53,7 +53,7 @@ func (rt *Route) forward(w destination, c command) error {
 	f.frame = c.AppendTo(h.appendTo(f.frame[:0]))
 	c.Proposal = stream.Proposal{Encoded: f.frame[len(f.frame)-c.Len():]}
 	f.command, f.route, f.epoch = c, rt, h.epoch
-	err := rt.router.send(pending{to: w.to, deadline: now.Add(ReplyTimeout), call: f}, h.kind(), f.frame, nil)
+	err := rt.router.send(pending{to: w.to, deadline: now.Add(ReplyTimeout), call: f}, h.flow(), h.kind(), f.frame, nil)
 	if err == nil {
 		rt.sent.last = c.order
 		return nil

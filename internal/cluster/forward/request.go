@@ -31,6 +31,9 @@ func (r *Requests) Do(q *Request) {
 	r.Retry(q.owner(), q.Until, q.Failed, q.try)
 }
 
+// Flow returns the flow of the group's forwarded commands. A request in that flow does not overtake an earlier write.
+func (rt *Route) Flow() peer.Flow { return peer.GroupFlow(rt.id) }
+
 func (q *Request) owner() Owner { return Owner{q.Account, len(q.Body)} }
 
 // try makes one attempt, and returns false if no server is available.
@@ -56,7 +59,7 @@ func (q *Request) try() bool {
 	if leader, responsive := q.Route.remoteLeader(); leader != 0 && !responsive {
 		kind = peer.KindPass
 	}
-	q.requests.send(kind, to, q.Account, q.Subject, q.Body, q.timeout(time.Now()), q.handleOutcome)
+	q.requests.send(q.Route.Flow(), kind, to, q.Account, q.Subject, q.Body, q.timeout(time.Now()), q.handleOutcome)
 	return true
 }
 

@@ -189,14 +189,14 @@ func (r *Requests) release(by Owner) {
 //
 //	request: | id 8 | length-prefixed account, subject | body |
 func (r *Requests) Ask(to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {
-	r.send(peer.KindRequest, to, account, subject, body, within, done)
+	r.send(peer.FlowRequests, peer.KindRequest, to, account, subject, body, within, done)
 }
 
 // PassesOn is the handshake feature name of a server that relays requests to the leader. Every supported release has
 // the feature, but it is still announced because older servers check for it.
 const PassesOn = "passes_on"
 
-func (r *Requests) send(kind peer.Kind, to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {
+func (r *Requests) send(flow peer.Flow, kind peer.Kind, to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {
 	head := fields.AppendBytes(fields.AppendBytes(make([]byte, 8, 16+len(account)+len(subject)), account), subject)
 	end := requestCall(func(o Outcome) {
 		defer panics.Contain(r.Log, "forwarded request")
@@ -206,7 +206,7 @@ func (r *Requests) send(kind peer.Kind, to uint64, account, subject string, body
 			done(o)
 		}
 	})
-	if r.router.send(pending{to: to, deadline: time.Now().Add(within), call: end}, kind, head, body) != nil {
+	if r.router.send(pending{to: to, deadline: time.Now().Add(within), call: end}, flow, kind, head, body) != nil {
 		end(Outcome{Verdict: Unsent, From: to})
 	}
 }

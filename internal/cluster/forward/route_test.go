@@ -70,7 +70,7 @@ func (n *node) Reply(to uint64, kind peer.Kind, head, body []byte) {
 	n.queued = append(n.queued, frame{n.self, to, kind, slices.Concat(head, body)})
 }
 
-func (n *node) Ask(to uint64, kind peer.Kind, head, body []byte) error {
+func (n *node) Ask(to uint64, _ peer.Flow, kind peer.Kind, head, body []byte) error {
 	if !n.Reachable(to) {
 		return peer.ErrUnreachable
 	}

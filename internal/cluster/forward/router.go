@@ -60,7 +60,7 @@ type Network interface {
 
 	// Ask sends a frame that expects a reply. After an error nothing was sent; peer.ErrFull means that the send queue is
 	// full.
-	Ask(to uint64, kind peer.Kind, head, body []byte) error
+	Ask(to uint64, flow peer.Flow, kind peer.Kind, head, body []byte) error
 	// Reply queues a reply frame until Flush. A reply can be lost only if the connection breaks, in which case the
 	// requesting server reports an unknown outcome.
 	Reply(to uint64, kind peer.Kind, head, body []byte)
@@ -161,7 +161,7 @@ func (r *Router) Close() { r.abandon(func(pending) bool { return true }) }
 
 // send writes a new call id into the first eight bytes of head and sends the frame. If it returns an error, nothing was
 // sent. Otherwise p.call will later receive either the reply or an unknown outcome.
-func (r *Router) send(p pending, kind peer.Kind, head, body []byte) error {
+func (r *Router) send(p pending, flow peer.Flow, kind peer.Kind, head, body []byte) error {
 	r.mu.Lock()
 	r.last++
 	id := r.last
@@ -173,7 +173,7 @@ func (r *Router) send(p pending, kind peer.Kind, head, body []byte) error {
 	le.PutUint64(head, id)
 	// If sending fails but the call is no longer pending, it has already been completed with an unknown outcome, for
 	// example by Lost. The error must not be reported as well.
-	if err := r.net.Ask(p.to, kind, head, body); err != nil && r.take(id) != nil {
+	if err := r.net.Ask(p.to, flow, kind, head, body); err != nil && r.take(id) != nil {
 		return err
 	}
 	return nil

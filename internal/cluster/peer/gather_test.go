@@ -12,7 +12,7 @@ type gatheringOutbox struct{ *outbox }
 
 func newGatheringOutbox() gatheringOutbox {
 	o := newOutbox(1 << 20)
-	o.begin(&net.TCPConn{})
+	o.begin(&net.TCPConn{}, nil)
 	return gatheringOutbox{o}
 }
 
@@ -34,7 +34,7 @@ func (o gatheringOutbox) written() bool {
 func (o gatheringOutbox) writesFor(t *testing.T, n int, kind Kind, size int) (writes int) {
 	t.Helper()
 	for range n {
-		if err := o.send(kind, func(b []byte) []byte { return append(b, make([]byte, size)...) }); err != nil {
+		if err := o.send(Urgent, kind, func(b []byte) []byte { return append(b, make([]byte, size)...) }); err != nil {
 			t.Fatal(err)
 		}
 		if o.written() {

@@ -40,6 +40,7 @@ type target struct {
 type link struct {
 	server uint64
 	lanes  [laneCount]*outbox
+	window *window
 	rtt    atomic.Int64 // see Traffic
 
 	// events is held across a change of state and the call that reports it, so that the handler sees Up and Down in
@@ -300,7 +301,11 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 	}
 	t.answered(tg, h.Server)
 	l := t.linkTo(h.Server)
-	return t.drive(ctx, tg, conn, r, l, lane)
+	var w *window
+	if h.Paces {
+		w = l.window
+	}
+	return t.drive(ctx, tg, conn, r, l, lane, w)
 }
 
 func (t *Transport) linkTo(server uint64) *link {
@@ -308,7 +313,7 @@ func (t *Transport) linkTo(server uint64) *link {
 	defer t.mu.Unlock()
 	l := t.mu.links[server]
 	if l == nil {
-		l = &link{server: server}
+		l = &link{server: server, window: newWindow()}
 		for i := range l.lanes {
 			l.lanes[i] = newOutbox(laneBytesMax[i])
 		}
@@ -318,13 +323,14 @@ func (t *Transport) linkTo(server uint64) *link {
 }
 
 // drive writes what waits in the lane's outbox, and pings, until the connection fails. The peer
-// answers pings on the same connection: one that is silent for long is as good as gone.
-func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *reader, l *link, lane Lane) error {
+// answers pings on the same connection: one that is silent for long is as good as gone. w is nil if the peer does not
+// support pacing.
+func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *reader, l *link, lane Lane, w *window) error {
 	o := l.lanes[lane]
 	conn.SetDeadline(time.Time{}) // That of the greeting.
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	if freed, ok := t.claim(tg, conn, l, lane, end); !ok {
+	if freed, ok := t.claim(tg, conn, l, lane, w, end); !ok {
 		// Two addresses lead to the same server: one connection is enough while it lives.
 		select {
 		case <-ctx.Done():
@@ -336,18 +342,26 @@ func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *rea
 	defer t.release(tg, l, lane)
 	silent := make(chan error, 1)
 	var pinged atomic.Pointer[time.Time] // of the oldest ping without a reply
-	t.wg.Go(func() {
+	var pongs sync.WaitGroup
+	pongs.Go(func() {
 		for {
 			conn.SetReadDeadline(time.Now().Add(silenceMax))
-			if _, _, err := r.frame(); err != nil {
+			_, payload, err := r.frame()
+			if err != nil {
 				silent <- err
 				return
 			}
-			if at := pinged.Swap(nil); at != nil && lane == LaneRaft {
+			if echo, arrived, ok := decodePong(payload); ok && w != nil {
+				if lane == LaneRaft {
+					l.rtt.Store(int64(w.now() - echo.sent))
+				}
+				o.confirm(echo, arrived)
+			} else if at := pinged.Swap(nil); at != nil && w == nil && lane == LaneRaft {
 				l.rtt.Store(int64(time.Since(*at)))
 			}
 		}
 	})
+	defer pongs.Wait() // A late pong must not reach the lane's next connection.
 	defer conn.Close()
 	ping := time.NewTicker(pingEvery)
 	defer ping.Stop()
@@ -360,7 +374,7 @@ func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *rea
 		case <-ping.C:
 			now := time.Now()
 			pinged.CompareAndSwap(nil, &now)
-			_ = o.append(kindPing, func(b []byte) []byte { return b })
+			o.ping()
 		case <-o.wake:
 			// A goroutine that is about to send more does so first.
 			runtime.Gosched()
@@ -374,10 +388,10 @@ func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *rea
 
 // claim makes the outbox take frames for this connection. If another connection has the lane, claim returns a channel
 // that is closed when that one ends.
-func (t *Transport) claim(tg *target, conn net.Conn, l *link, lane Lane, end context.CancelFunc) (freed <-chan struct{}, ok bool) {
+func (t *Transport) claim(tg *target, conn net.Conn, l *link, lane Lane, w *window, end context.CancelFunc) (freed <-chan struct{}, ok bool) {
 	l.events.Lock()
 	defer l.events.Unlock()
-	if !l.lanes[lane].begin(conn) {
+	if !l.lanes[lane].begin(conn, w) {
 		return l.freed[lane], false
 	}
 	tg.lanes.Add(1)
@@ -418,8 +432,12 @@ type reader struct{ r *bufio.Reader }
 // newReader starts with a small buffer: a connection that this server dialled or refused brings only a greeting and pongs.
 func newReader(conn net.Conn) *reader { return &reader{bufio.NewReader(conn)} }
 
-// enlarge prepares for traffic. Once the small buffer is drained, reads bypass it.
-func (r *reader) enlarge() { r.r = bufio.NewReaderSize(r.r, 64<<10) }
+// respond prepares an accepted connection for traffic. Once the small buffer is drained, reads bypass it.
+func (r *reader) respond(conn net.Conn, origin time.Time) *responder {
+	pongs := &responder{conn: conn, from: r.r, origin: origin, ponged: time.Now()}
+	r.r = bufio.NewReaderSize(pongs, 64<<10)
+	return pongs
+}
 
 func (r *reader) frame() (Kind, []byte, error) { return readFrame(r.r, frameBytesMax) }
 

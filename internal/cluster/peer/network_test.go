@@ -49,7 +49,7 @@ func TestTransportOnANetworkPassedIn(t *testing.T) {
 		if !a.Reachable(2) || b.Reachable(1) {
 			t.Fatalf("a reaches b: %v, b reaches a: %v", a.Reachable(2), b.Reachable(1))
 		}
-		if err := a.Send(2, LaneRaft, KindFirst, func(b []byte) []byte { return append(b, "x"...) }); err != nil {
+		if err := a.Send(2, LaneRaft, Urgent, KindFirst, func(b []byte) []byte { return append(b, "x"...) }); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()

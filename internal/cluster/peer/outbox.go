@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"math"
 	"net"
 	"sync"
 	"time"
@@ -24,6 +25,7 @@ type outbox struct {
 	writing bool      // somebody writes
 	epoch   uint64    // raised with each connection: a writer of an older one has no say
 	plain   tryWriter // the connection, if it can be written without blocking
+	pacer   *pacer    // nil if the peer does not support pacing: all frames are then sent in order
 
 	frames, bytes int64 // see Traffic
 
@@ -37,8 +39,9 @@ func newOutbox(bound int) *outbox {
 	return o
 }
 
-// begin makes the outbox take frames for a connection, unless another one has it.
-func (o *outbox) begin(conn net.Conn) bool {
+// begin makes the outbox take frames for a connection, unless another one has it. w is nil if the peer does not
+// support pacing.
+func (o *outbox) begin(conn net.Conn, w *window) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.open {
@@ -46,6 +49,12 @@ func (o *outbox) begin(conn net.Conn) bool {
 	}
 	o.open = true
 	o.plain, _ = conn.(tryWriter)
+	if w != nil {
+		w.reset()
+		o.pacer = newPacer(w)
+		o.buf = o.pacer.ping(o.buf, 0) // Measure the link before there is a queue.
+		o.signal()
+	}
 	return true
 }
 
@@ -55,23 +64,26 @@ func (o *outbox) end() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.epoch++
-	o.open, o.writing, o.plain = false, false, nil
+	if o.pacer != nil {
+		o.pacer.release(o.pacer.sent)
+	}
+	o.open, o.writing, o.plain, o.pacer = false, false, nil, nil
 	o.buf, o.spare, o.rest = nil, nil, nil
 	o.delay.stop()
 	o.delay.unanswered = 0
 }
 
 // append queues one frame, if there is room.
-func (o *outbox) append(kind Kind, build func([]byte) []byte) error {
+func (o *outbox) append(flow Flow, kind Kind, build func([]byte) []byte) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.appendLocked(kind, build)
+	return o.appendLocked(flow, kind, build)
 }
 
 // send queues one frame and has the connection's goroutine write it, unless it is a command that may wait for more.
-func (o *outbox) send(kind Kind, build func([]byte) []byte) error {
+func (o *outbox) send(flow Flow, kind Kind, build func([]byte) []byte) error {
 	o.mu.Lock()
-	err := o.appendLocked(kind, build)
+	err := o.appendLocked(flow, kind, build)
 	held := err == nil && (kind == KindFenced || kind == KindCommand) && o.delay.hold(len(o.buf), o.expire)
 	o.mu.Unlock()
 	if !held {
@@ -94,7 +106,7 @@ func (o *outbox) endGathering() {
 	o.flush()
 }
 
-func (o *outbox) appendLocked(kind Kind, build func([]byte) []byte) error {
+func (o *outbox) appendLocked(flow Flow, kind Kind, build func([]byte) []byte) error {
 	if !o.open {
 		return ErrUnreachable
 	}
@@ -103,10 +115,48 @@ func (o *outbox) appendLocked(kind Kind, build func([]byte) []byte) error {
 	}
 	before := len(o.buf)
 	o.buf = appendFrame(o.buf, kind, build)
-	if kind != kindPing {
-		o.frames, o.bytes = o.frames+1, o.bytes+int64(len(o.buf)-before-frameHeader)
+	size := len(o.buf) - before - frameHeader
+	if o.pacer != nil {
+		var err error
+		if o.buf, err = o.pacer.admit(o.buf, before, flow, o.bound); err != nil {
+			return err
+		}
 	}
+	o.frames, o.bytes = o.frames+1, o.bytes+int64(size)
 	return nil
+}
+
+// room implements Transport.Room.
+func (o *outbox) room() int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.pacer == nil {
+		return math.MaxInt
+	}
+	return int(o.pacer.room())
+}
+
+// ping queues a periodic ping. Only the connection's goroutine calls it.
+func (o *outbox) ping() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.pacer != nil {
+		o.buf = o.pacer.ping(o.buf, 0)
+	} else {
+		o.buf = appendFrame(o.buf, kindPing, func(b []byte) []byte { return b })
+	}
+}
+
+// confirm handles a pong of the current connection, and sends the frames that waited for it.
+func (o *outbox) confirm(echo probe, arrived time.Duration) {
+	o.mu.Lock()
+	before := len(o.buf)
+	o.buf = o.pacer.confirm(o.buf, echo, arrived)
+	released := len(o.buf) > before
+	o.mu.Unlock()
+	if released {
+		o.flush()
+	}
 }
 
 // signal wakes the connection's goroutine.
@@ -198,9 +248,17 @@ func (o *outbox) keep(out []byte) {
 
 const spareMax = 4 << 20
 
+// writeStepBytes is the least progress that a connection must make in writeTimeout.
+const writeStepBytes = 1 << 20
+
+// writeAll calls Write at least once; see tryWriter.
 func writeAll(conn net.Conn, p []byte) error {
-	conn.SetWriteDeadline(time.Now().Add(writeTimeout))
-	_, err := conn.Write(p)
-	conn.SetWriteDeadline(time.Time{}) // One that has passed fails every later try.
-	return err
+	defer conn.SetWriteDeadline(time.Time{}) // An expired deadline would fail every later TryWrite.
+	for {
+		conn.SetWriteDeadline(time.Now().Add(writeTimeout))
+		n, err := conn.Write(p[:min(len(p), writeStepBytes)])
+		if p = p[n:]; err != nil || len(p) == 0 {
+			return err
+		}
+	}
 }

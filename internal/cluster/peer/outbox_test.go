@@ -55,13 +55,13 @@ func TestOutboxKeepsOrderOverTLS(t *testing.T) {
 func TestOutboxDrainsEncryptedBacklog(t *testing.T) {
 	conn, far := secureLoopback(t)
 	o := newOutbox(1 << 20)
-	o.begin(conn)
+	o.begin(conn, nil)
 	frames := 0
 	for ; o.rest == nil; frames++ {
 		if frames == 10_000 {
 			t.Fatal("the socket is never full")
 		}
-		o.append(KindFirst, func(b []byte) []byte { return append(b, make([]byte, 5000)...) })
+		o.append(Urgent, KindFirst, func(b []byte) []byte { return append(b, make([]byte, 5000)...) })
 		o.flush()
 	}
 	<-o.wake
@@ -92,7 +92,7 @@ func secureLoopback(t *testing.T) (near, far net.Conn) {
 
 func testOutboxOrder(t *testing.T, conn, far net.Conn) {
 	o := newOutbox(1 << 20)
-	if !o.begin(conn) {
+	if !o.begin(conn, nil) {
 		t.Fatal("begin")
 	}
 	stop := make(chan struct{})
@@ -117,7 +117,7 @@ func testOutboxOrder(t *testing.T, conn, far net.Conn) {
 			for n := range uint64(each) {
 				err := ErrFull
 				for err == ErrFull {
-					if err = o.append(KindFirst, func(b []byte) []byte {
+					if err = o.append(Urgent, KindFirst, func(b []byte) []byte {
 						b = append(b, byte(s))
 						b = binary.LittleEndian.AppendUint64(b, n)
 						return append(b, make([]byte, 300)...)
@@ -165,10 +165,10 @@ func TestOutboxForgetsWithItsConnection(t *testing.T) {
 	near, _ := loopback(t)
 	conn := rawio.Wrap(near)
 	o := newOutbox(64 << 20)
-	o.begin(conn)
+	o.begin(conn, nil)
 	frame := func(b []byte) []byte { return append(b, make([]byte, 1<<20)...) }
 	for range 8 { // More than both sockets hold: the flush leaves a rest.
-		o.append(KindFirst, frame)
+		o.append(Urgent, KindFirst, frame)
 	}
 	o.flush()
 	if len(o.rest) == 0 {
@@ -177,10 +177,10 @@ func TestOutboxForgetsWithItsConnection(t *testing.T) {
 	o.end()
 	near, far := loopback(t)
 	conn = rawio.Wrap(near)
-	if !o.begin(conn) {
+	if !o.begin(conn, nil) {
 		t.Fatal("a second connection is not taken")
 	}
-	o.append(KindFirst, func(b []byte) []byte { return append(b, 7) })
+	o.append(Urgent, KindFirst, func(b []byte) []byte { return append(b, 7) })
 	o.flush()
 	far.SetReadDeadline(time.Now().Add(10 * time.Second))
 	if _, p, err := readFrame(bufio.NewReader(far), frameBytesMax); err != nil || len(p) != 1 || p[0] != 7 {

@@ -82,7 +82,7 @@ func TestNobodyIsAskedWhoCannotAnswer(t *testing.T) {
 	ta.Dial(tb.Addr().String())
 	eventually(t, "connected", a.get(func() bool { return a.up[2] }))
 	ask := func() error {
-		return ta.Ask(2, LaneRequests, KindFirst, func(frame []byte) []byte { return append(frame, "question"...) })
+		return ta.Ask(2, LaneRequests, Urgent, KindFirst, func(frame []byte) []byte { return append(frame, "question"...) })
 	}
 	if err := ask(); !errors.Is(err, ErrUnreachable) {
 		t.Fatalf("asked a server that cannot answer: %v", err)

@@ -36,6 +36,9 @@ func (t *Transport) Traffic() map[uint64]Traffic {
 		for _, o := range l.lanes {
 			o.mu.Lock()
 			one.OutFrames, one.OutBytes, one.Pending = one.OutFrames+o.frames, one.OutBytes+o.bytes, one.Pending+len(o.buf)+len(o.rest)
+			if o.pacer != nil {
+				one.Pending += o.pacer.waiting
+			}
 			o.mu.Unlock()
 		}
 		all[server] = one

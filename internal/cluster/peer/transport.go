@@ -73,6 +73,9 @@ type Hello struct {
 
 	RefusalCode RefusalCode `json:"refusal_code,omitempty"` // with Refused, if the reason is a Refusal
 
+	// Paces is set by a server that returns probes in its pongs and accepts frames in parts.
+	Paces bool `json:"paces,omitempty"`
+
 	// Near and Far are the hosts of this server and of the other one as the connection has them, which are not told.
 	Near netip.Addr `json:"-"`
 	Far  netip.Addr `json:"-"`
@@ -133,6 +136,7 @@ type Transport struct {
 	opts    Options
 	handler Handler
 	ln      net.Listener
+	started time.Time
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -164,7 +168,7 @@ func Listen(o Options, h Handler) (*Transport, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listen for other servers on %s: %w", o.Listen, err)
 	}
-	t := &Transport{opts: o, handler: h, ln: ln}
+	t := &Transport{opts: o, handler: h, ln: ln, started: time.Now()}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.mu.links = make(map[uint64]*link)
 	t.mu.targets = make(map[string]*target)
@@ -195,34 +199,42 @@ func (t *Transport) Close() error {
 
 // Send queues one frame to a server and has it written soon; a forwarded command may wait up to gatherWait for others.
 // build appends the payload; it is called before Send returns.
-func (t *Transport) Send(server uint64, lane Lane, kind Kind, build func([]byte) []byte) error {
+func (t *Transport) Send(server uint64, lane Lane, flow Flow, kind Kind, build func([]byte) []byte) error {
 	o := t.outbox(server, lane)
 	if o == nil {
 		return ErrUnreachable
 	}
-	return o.send(kind, build)
+	return o.send(flow, kind, build)
 }
 
 // Ask is Send for a frame that wants an answer. Each server sends over the connections that it has opened, so one that has just been reached may
 // not be able to answer yet: then nothing is sent.
-func (t *Transport) Ask(server uint64, lane Lane, kind Kind, build func([]byte) []byte) error {
+func (t *Transport) Ask(server uint64, lane Lane, flow Flow, kind Kind, build func([]byte) []byte) error {
 	t.mu.Lock()
 	can := t.mu.answers[server] > 0
 	t.mu.Unlock()
 	if !can {
 		return ErrUnreachable
 	}
-	return t.Send(server, lane, kind, build)
+	return t.Send(server, lane, flow, kind, build)
 }
 
 // Queue is Send, but the frame waits for Flush, which must follow: for those who send several frames
 // at once, and would otherwise wake a goroutine for what they can write themselves.
-func (t *Transport) Queue(server uint64, lane Lane, kind Kind, build func([]byte) []byte) error {
+func (t *Transport) Queue(server uint64, lane Lane, flow Flow, kind Kind, build func([]byte) []byte) error {
 	o := t.outbox(server, lane)
 	if o == nil {
 		return ErrUnreachable
 	}
-	return o.append(kind, build)
+	return o.append(flow, kind, build)
+}
+
+// Room returns the number of bytes that a lane can send without delay. If it is not 0, no frame waits for its turn.
+func (t *Transport) Room(server uint64, lane Lane) int {
+	if o := t.outbox(server, lane); o != nil {
+		return o.room()
+	}
+	return 0
 }
 
 // Flush writes what is queued, without blocking.
@@ -329,15 +341,16 @@ func (t *Transport) serve(raw net.Conn, ticket *preauth.Ticket) {
 		defer t.canAnswer(from.Server, -1)
 	}
 	t.greeted(from.Server)
-	c.enlarge()
+	pongs := c.respond(conn, t.started)
+	var parts assembler
 	in := t.inboundFrom(from.Server)
 	defer t.handler.TurnEnd()
 	outcomes := 0 // in this turn
 	for t.ctx.Err() == nil {
-		if !c.ready() {
-			conn.SetReadDeadline(time.Now().Add(silenceMax))
-		}
 		kind, payload, err := c.frame()
+		if kind == kindPart {
+			kind, payload, err = parts.add(payload)
+		}
 		if err != nil {
 			return
 		}
@@ -347,8 +360,7 @@ func (t *Transport) serve(raw net.Conn, ticket *preauth.Ticket) {
 				t.warn("Closed a route whose credentials are no longer valid", "server", from.Name)
 				return
 			}
-			conn.SetWriteDeadline(time.Now().Add(silenceMax))
-			if _, err := conn.Write(appendFrame(nil, kindPong, func(b []byte) []byte { return b })); err != nil {
+			if pongs.pong(payload) != nil {
 				return
 			}
 		case kind >= KindFirst:
@@ -434,6 +446,6 @@ func (t *Transport) hello(lane Lane) Hello {
 	own := t.ownCredentials()
 	return Hello{
 		Protocol: protocolNumber, Cluster: t.opts.Cluster, Server: t.opts.Server, Name: t.opts.Name, Lane: lane,
-		User: own.user, Password: own.password, Extra: t.handler.Hello(),
+		User: own.user, Password: own.password, Extra: t.handler.Hello(), Paces: true,
 	}
 }

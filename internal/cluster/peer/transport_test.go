@@ -113,7 +113,7 @@ func TestTransportCarriesFramesInOrder(t *testing.T) {
 	eventually(t, "up", func() bool { return a.Reachable(2) })
 	const n = 2000
 	for i := range n {
-		if err := a.Send(2, LaneRaft, KindFirst, func(b []byte) []byte { return fmt.Appendf(b, "%d", i) }); err != nil {
+		if err := a.Send(2, LaneRaft, Urgent, KindFirst, func(b []byte) []byte { return fmt.Appendf(b, "%d", i) }); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -123,7 +123,7 @@ func TestTransportCarriesFramesInOrder(t *testing.T) {
 			t.Fatalf("frame %d is %s", i, f)
 		}
 	}
-	if err := b.Send(1, LaneRaft, KindFirst, func(b []byte) []byte { return b }); !errors.Is(err, ErrUnreachable) {
+	if err := b.Send(1, LaneRaft, Urgent, KindFirst, func(b []byte) []byte { return b }); !errors.Is(err, ErrUnreachable) {
 		t.Fatalf("b never dialled a: %v", err)
 	}
 }
@@ -135,7 +135,7 @@ func TestTransportTellsWhenItHasHandledWhatCameIn(t *testing.T) {
 	eventually(t, "up", func() bool { return a.Reachable(2) })
 	send := func(n int) {
 		for range n {
-			if err := a.Queue(2, LaneRequests, KindFirst, func(b []byte) []byte { return append(b, "a frame"...) }); err != nil {
+			if err := a.Queue(2, LaneRequests, Urgent, KindFirst, func(b []byte) []byte { return append(b, "a frame"...) }); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -195,7 +195,7 @@ func noticeGone(t *testing.T, onNetwork func(*Options)) time.Duration {
 	b.Close()
 	eventually(t, "down and refused", ha.get(func() bool { return !ha.up[2] && ha.gone[2] }))
 	took := time.Since(began)
-	if err := a.Send(2, LaneRaft, KindFirst, func(b []byte) []byte { return b }); !errors.Is(err, ErrUnreachable) {
+	if err := a.Send(2, LaneRaft, Urgent, KindFirst, func(b []byte) []byte { return b }); !errors.Is(err, ErrUnreachable) {
 		t.Fatalf("%v", err)
 	}
 	return took
@@ -233,7 +233,7 @@ func TestOutboxIsBounded(t *testing.T) {
 	var err error
 	n := 0
 	for ; err == nil && n < 1000; n++ {
-		err = o.append(KindFirst, func(b []byte) []byte { return append(b, make([]byte, 100)...) })
+		err = o.append(Urgent, KindFirst, func(b []byte) []byte { return append(b, make([]byte, 100)...) })
 	}
 	if !errors.Is(err, ErrFull) || n > 12 {
 		t.Fatalf("%d frames, %v", n, err)

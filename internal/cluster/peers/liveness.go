@@ -25,7 +25,7 @@ func (p *Peers) SendLiveness() {
 		p.hung.Store(false)
 		for _, server := range p.livenessPeers() {
 			// Ignore errors: if the message cannot be sent, the peer is right to treat it as a missed heartbeat.
-			_ = p.Transport.Queue(server, peer.LaneRaft, peer.KindAlive, p.host.Clock.AppendSample)
+			_ = p.Transport.Queue(server, peer.LaneRaft, peer.Urgent, peer.KindAlive, p.host.Clock.AppendSample)
 			p.Transport.Flush(server, peer.LaneRaft)
 		}
 	}

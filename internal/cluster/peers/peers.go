@@ -106,12 +106,17 @@ func (p *Peers) PeerName(server uint64) string {
 	return p.greeted[server].Name
 }
 
-// SendPeer queues a frame for another server; see peer.Transport.Send.
+// SendPeer queues a peer.Urgent frame for another server. Use SendFlow for users' data.
 func (p *Peers) SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error {
+	return p.SendFlow(server, lane, peer.Urgent, kind, build)
+}
+
+// SendFlow queues a frame for another server; see peer.Transport.Send.
+func (p *Peers) SendFlow(server uint64, lane peer.Lane, flow peer.Flow, kind peer.Kind, build func([]byte) []byte) error {
 	if p.Transport == nil {
 		return peer.ErrUnreachable
 	}
-	return p.Transport.Send(server, lane, kind, build)
+	return p.Transport.Send(server, lane, flow, kind, build)
 }
 
 // SendBytes sends a frame and ignores errors. Use it only for frames that are repeated if they are lost.
@@ -119,12 +124,12 @@ func (p *Peers) SendBytes(server uint64, lane peer.Lane, kind peer.Kind, b []byt
 	_ = p.SendPeer(server, lane, kind, func(dst []byte) []byte { return append(dst, b...) })
 }
 
-// AskPeer is SendPeer for what wants an answer.
-func (p *Peers) AskPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error {
+// AskPeer is SendFlow for a frame that expects a reply.
+func (p *Peers) AskPeer(server uint64, lane peer.Lane, flow peer.Flow, kind peer.Kind, build func([]byte) []byte) error {
 	if p.Transport == nil {
 		return peer.ErrUnreachable
 	}
-	return p.Transport.Ask(server, lane, kind, build)
+	return p.Transport.Ask(server, lane, flow, kind, build)
 }
 
 // Reachable reports whether there is a connection to a server on every lane.

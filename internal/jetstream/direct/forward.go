@@ -41,7 +41,7 @@ type Cluster interface {
 	Tell(capability string, value any)
 	Told(server uint64, capability string) json.RawMessage
 	Handle(kind peer.Kind, f func(from uint64, payload []byte) error)
-	AskPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
+	AskPeer(server uint64, lane peer.Lane, flow peer.Flow, kind peer.Kind, build func([]byte) []byte) error
 	SendBytes(server uint64, lane peer.Lane, kind peer.Kind, b []byte)
 }
 
@@ -74,7 +74,7 @@ func (f *Forwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
 	if reach != broker.ReachAll && f.cluster.Told(to, broker.KnowsAddresses) != nil {
 		reply = m.Reply
 	}
-	return to != 0 && nil == f.cluster.AskPeer(to, peer.LaneRequests, peer.KindTry, func(b []byte) []byte {
+	return to != 0 && nil == f.cluster.AskPeer(to, peer.LaneRequests, cs.Route().Flow(), peer.KindTry, func(b []byte) []byte {
 		b = a.appendTo(b)
 		for _, s := range []string{cs.Account(), cs.Name(), m.Subject, reply, string(m.Header)} {
 			b = fields.AppendBytes(b, s)
