@@ -2,7 +2,6 @@ package jetstream
 
 import (
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
@@ -19,18 +18,15 @@ func (c *call) accountInfo() {
 		if m := c.svc.cluster.Meta(); m == nil {
 			c.refuse(api.ErrUnavailable)
 		} else {
-			part := usagePart{AccountInfoResponse: c.completeUsage(a.usage(m, a.bytesLedHere))}
-			if own.Limited() {
-				part.Unreplicated, part.Auxiliary = a.unreplicatedHere(m), a.auxiliaryLedHere(m)
-				part.Deliveries = a.deliveriesHere(m, (*cluster.Stream).IsLeader)
-			}
+			part := a.usageHere(m, own.Limited())
+			part.AccountInfoResponse = c.completeUsage(part.AccountInfoResponse)
 			c.respond(&part)
 		}
 		return
 	}
 	c.readMeta(func(m *meta.Machine) {
 		a.gatherFrom(c.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
-			total := usagePart{AccountInfoResponse: a.usage(m, a.bytesLedHere)}
+			total := a.usageHere(m, false)
 			total.add(parts)
 			c.respond(c.completeUsage(total.AccountInfoResponse))
 		})

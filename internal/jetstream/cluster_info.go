@@ -3,12 +3,14 @@ package jetstream
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // Cluster reports who leads a stream and, where that is here, how far the others are.
@@ -133,11 +135,13 @@ func (c streamCall) alternates(cfg *api.StreamConfig) (all []api.StreamAlternate
 	if !c.svc.opts.Clustered || m == nil {
 		return nil
 	}
-	for _, ms := range m.Streams(c.account.broker.Name()) {
-		of := ms.Config.Mirror
-		if ms.Config.Name == cfg.Name || of != nil && of.External == nil && of.Name == cfg.Name {
-			all = append(all, api.StreamAlternate{Name: ms.Config.Name, Domain: c.svc.opts.Domain, Cluster: c.svc.cluster.Name()})
-		}
+	names := []string{cfg.Name}
+	for _, ms := range m.Mirrors(meta.Key{Account: c.account.broker.Name(), Name: cfg.Name}) {
+		names = append(names, ms.Config.Name)
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		all = append(all, api.StreamAlternate{Name: name, Domain: c.svc.opts.Domain, Cluster: c.svc.cluster.Name()})
 	}
 	if len(all) < 2 {
 		return nil

@@ -266,19 +266,16 @@ func (q *quotas) count(name string, one *quota.Account) {
 	peers := q.svc.cluster.PeerIDs()
 	one.SetServers(1 + len(peers))
 	report := one.BeginCount()
-	// A stream without a leader is reported by nobody, so the local replica stands in for it.
-	countedHere := func(cs *cluster.Stream) bool {
-		return cs.IsLeader() || cs.Leader() == 0 || !q.svc.cluster.Reachable(cs.Leader())
-	}
-	deliveries := a.deliveriesHere(m, countedHere)
-	var aux auxiliaryUsage
-	total := a.usage(m, func(ms *meta.Stream) uint64 {
-		cs := q.svc.cluster.Stream(ms.Account, ms.Config.Name)
+	var aux, deliveries auxiliaryUsage
+	total := a.usage(m, func(ms *meta.Stream, cs *cluster.Stream) uint64 {
 		if cs == nil {
 			return 0
 		}
+		// A stream without a leader is reported by nobody, so the local replica stands in for it.
+		countedHere := cs.IsLeader() || cs.Leader() == 0 || !q.svc.cluster.Reachable(cs.Leader())
+		deliveries.add(ms.Config.Storage, a.deliveryBytes(cs, countedHere))
 		bytes, auxBytes := cs.CountBytes()
-		if countedHere(cs) {
+		if countedHere {
 			aux.add(ms.Config.Storage, auxBytes)
 			return bytes
 		}
@@ -291,7 +288,7 @@ func (q *quotas) count(name string, one *quota.Account) {
 	a.gatherFrom(peers, apiPrefix+"INFO", body, func(parts []forward.Outcome) {
 		sum := usagePart{AccountInfoResponse: total, Auxiliary: aux, Deliveries: deliveries}
 		if absent := q.state(name).absent(sum.add(parts)); len(absent) > 0 {
-			addPart(total, a.usage(m, func(ms *meta.Stream) uint64 {
+			addPart(total, a.usage(m, func(ms *meta.Stream, _ *cluster.Stream) uint64 {
 				if len(ms.Replicas) != 1 {
 					return 0
 				}

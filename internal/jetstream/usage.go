@@ -51,32 +51,37 @@ func addPart(total, part *api.AccountInfoResponse) {
 	}
 }
 
-// unreplicatedHere returns the sizes, by group, of the account's streams whose only replica is on this server.
-func (a *account) unreplicatedHere(m *meta.Machine) map[uint64]uint64 {
-	sizes := make(map[uint64]uint64)
-	for _, ms := range m.Streams(a.broker.Name()) {
-		if len(ms.Replicas) != 1 {
-			continue
+// usageHere returns this server's part of the account's usage, in one pass over its streams. The details that only a
+// quota needs are included if limited is set.
+func (a *account) usageHere(m *meta.Machine, limited bool) usagePart {
+	part := usagePart{Unreplicated: make(map[uint64]uint64)}
+	part.AccountInfoResponse = a.usage(m, func(ms *meta.Stream, cs *cluster.Stream) uint64 {
+		leads := cs != nil && cs.IsLeader()
+		if limited {
+			part.Deliveries.add(ms.Config.Storage, a.deliveryBytes(cs, leads))
 		}
-		if bytes := a.bytesLedHere(ms); bytes > 0 {
-			sizes[ms.Group] = bytes
+		if !leads {
+			return 0
 		}
-	}
-	return sizes
-}
-
-func (a *account) bytesLedHere(ms *meta.Stream) uint64 {
-	if cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name); cs != nil && cs.IsLeader() {
-		if local := cs.Machine(); local != nil {
-			return local.StoredBytes()
+		local := cs.Machine()
+		if local == nil {
+			return 0
 		}
-	}
-	return 0
+		bytes := local.StoredBytes()
+		if limited {
+			part.Auxiliary.add(ms.Config.Storage, local.AuxiliaryBytes())
+			if len(ms.Replicas) == 1 && bytes > 0 {
+				part.Unreplicated[ms.Group] = bytes
+			}
+		}
+		return bytes
+	})
+	return part
 }
 
 // usage sums up the account's streams, in total and by tier if it has tiers. size returns the bytes of one replica that
 // this server reports. As in nats-server, they count once for each replica.
-func (a *account) usage(m *meta.Machine, size func(*meta.Stream) uint64) *api.AccountInfoResponse {
+func (a *account) usage(m *meta.Machine, size func(*meta.Stream, *cluster.Stream) uint64) *api.AccountInfoResponse {
 	r := new(api.AccountInfoResponse)
 	tiers := a.svc.tiers(a.broker.Name())
 	if tiers != nil {
@@ -93,8 +98,9 @@ func (a *account) usage(m *meta.Machine, size func(*meta.Stream) uint64) *api.Ac
 		}
 	}
 	for _, ms := range m.Streams(a.broker.Name()) {
-		bytes, consumers := size(ms)*uint64(max(1, ms.Config.Replicas)), 0
-		h := a.svc.of(a.svc.cluster.Stream(ms.Account, ms.Config.Name))
+		cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name) // nil until this server has opened it
+		bytes, consumers := size(ms, cs)*uint64(max(1, ms.Config.Replicas)), 0
+		h := a.svc.of(cs)
 		if h != nil {
 			consumers = h.consumers.Len()
 		}
@@ -107,7 +113,8 @@ func (a *account) usage(m *meta.Machine, size func(*meta.Stream) uint64) *api.Ac
 			}
 			consumers = 0
 		}
-		if name := api.TierName(ms.Config.Replicas); r.Tiers != nil {
+		if r.Tiers != nil {
+			name := api.TierName(ms.Config.Replicas)
 			r.Tiers[name] = withStream(r.Tiers[name], &ms.Config, bytes, consumers)
 		}
 	}
@@ -145,30 +152,16 @@ func (u *auxiliaryUsage) add(storage api.StorageKind, bytes int64) {
 	}
 }
 
-// deliveriesHere returns the size of the account's unacknowledged deliveries on this server. It includes a stream's
-// replicated consumers only if counts returns true, so that one replica reports them.
-func (a *account) deliveriesHere(m *meta.Machine, counts func(*cluster.Stream) bool) (u auxiliaryUsage) {
-	for _, ms := range m.Streams(a.broker.Name()) {
-		cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name)
-		if h := a.svc.of(cs); h != nil {
-			replicated, n := h.consumers.Tracked()
-			if replicated > 0 && counts(cs) {
-				n += replicated
-			}
-			u.add(ms.Config.Storage, n*quota.DeliveryBytes)
-		}
+// deliveryBytes returns the size of a stream's unacknowledged deliveries on this server. It includes the replicated
+// consumers only if withReplicated is set, so that one replica reports them.
+func (a *account) deliveryBytes(cs *cluster.Stream, withReplicated bool) int64 {
+	h := a.svc.of(cs)
+	if h == nil {
+		return 0
 	}
-	return u
-}
-
-// auxiliaryLedHere returns the auxiliary state of the account's streams that this server leads.
-func (a *account) auxiliaryLedHere(m *meta.Machine) (u auxiliaryUsage) {
-	for _, ms := range m.Streams(a.broker.Name()) {
-		if cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name); cs != nil && cs.IsLeader() {
-			if local := cs.Machine(); local != nil {
-				u.add(ms.Config.Storage, local.AuxiliaryBytes())
-			}
-		}
+	replicated, n := h.consumers.Tracked()
+	if withReplicated {
+		n += replicated
 	}
-	return u
+	return n * quota.DeliveryBytes
 }

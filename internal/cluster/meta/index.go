@@ -3,12 +3,13 @@ package meta
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// index summarizes the existing streams, so that creating a stream does not have to scan them all. It depends only on
+// index summarizes the existing streams, so that a request about one does not have to scan them all. It depends only on
 // the current streams, not on the commands that produced them.
 type index struct {
 	accounts map[string]*accountIndex // only accounts that have streams
@@ -18,7 +19,8 @@ type index struct {
 }
 
 type accountIndex struct {
-	streams  int
+	streams  []*Stream                 // sorted by name
+	mirrors  map[string][]*Stream      // by the name of their origin in this account
 	reserved map[api.StorageKind]int64 // sums of MaxBytes
 	tiers    tiers
 	subjects subject.Trie[string] // names of streams
@@ -52,7 +54,7 @@ func (x *index) replace(old, now *Stream) {
 func (x *index) count(s *Stream, sign int, subjects bool) {
 	a := x.accounts[s.Account]
 	if a == nil {
-		a = &accountIndex{reserved: make(map[api.StorageKind]int64), tiers: make(tiers)}
+		a = &accountIndex{reserved: make(map[api.StorageKind]int64), tiers: make(tiers), mirrors: make(map[string][]*Stream)}
 		x.accounts[s.Account] = a
 	}
 	a.reserved[s.Config.Storage] += int64(sign) * max(0, s.Config.MaxBytes)
@@ -67,7 +69,12 @@ func (x *index) count(s *Stream, sign int, subjects bool) {
 			a.subjects.Remove(pattern, "", s.Config.Name)
 		}
 	}
-	if a.streams += sign; a.streams == 0 {
+	if of := s.Config.Mirror; of != nil && of.External == nil {
+		if a.mirrors[of.Name] = listed(a.mirrors[of.Name], s, sign); len(a.mirrors[of.Name]) == 0 {
+			delete(a.mirrors, of.Name)
+		}
+	}
+	if a.streams = listed(a.streams, s, sign); len(a.streams) == 0 {
 		delete(x.accounts, s.Account)
 	}
 	for i, r := range s.Members() {
@@ -80,6 +87,29 @@ func (x *index) count(s *Stream, sign int, subjects bool) {
 			x.load[r.Server] += sign
 		}
 	}
+}
+
+// listed adds a stream to a list that is sorted by name if sign is 1, and removes it if sign is -1. A new version is
+// added after the old one, which replace removes next.
+func listed(list []*Stream, s *Stream, sign int) []*Stream {
+	i, found := slices.BinarySearchFunc(list, s.Config.Name, func(s *Stream, name string) int { return strings.Compare(s.Config.Name, name) })
+	if sign < 0 {
+		return slices.Delete(list, i, i+1)
+	}
+	if found {
+		i++
+	}
+	return slices.Insert(list, i, s)
+}
+
+// Mirrors returns the mirrors that a stream has in its own account, sorted by name.
+func (m *Machine) Mirrors(origin Key) []*Stream {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	if a := m.mu.index.accounts[origin.Account]; a != nil {
+		return slices.Clone(a.mirrors[origin.Name])
+	}
+	return nil
 }
 
 // newestOf returns the most recently created stream, or nil if there is none.
@@ -102,7 +132,7 @@ func (m *Machine) others(account string, c *api.StreamConfig, b *subject.Budget)
 	if a == nil {
 		return 0, 0, false
 	}
-	streams, reserved = a.streams, a.reserved[c.Storage]
+	streams, reserved = len(a.streams), a.reserved[c.Storage]
 	if own := m.mu.streams[Key{account, c.Name}]; own != nil {
 		streams--
 		if own.Config.Storage == c.Storage {

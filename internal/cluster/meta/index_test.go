@@ -3,6 +3,7 @@ package meta
 import (
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -21,7 +22,11 @@ func TestIndexEqualsScan(t *testing.T) {
 		account, c := pick("A", "B"), config(pick("p", "q", "r", "s"), pattern(), pattern())
 		c.MaxBytes, c.Replicas = r.Int64N(9)-1, 1+r.IntN(3)
 		c.Storage = []api.StorageKind{api.FileStorage, api.MemoryStorage}[r.IntN(2)]
+		if r.IntN(3) == 0 {
+			c.Subjects, c.Mirror = nil, &api.StreamSource{Name: pick("p", "q")}
+		}
 		compareWithScan(t, m, account, &c)
+		compareLists(t, m, Key{account, c.Name})
 		servers := []uint64{1 + r.Uint64N(2), 3, 4}
 		switch s, n := m.Stream(Key{account, c.Name}), r.IntN(10); {
 		case s == nil:
@@ -39,6 +44,23 @@ func TestIndexEqualsScan(t *testing.T) {
 		default:
 			do(t, m, KindReplicaLost, &ReplicaLost{Account: account, Name: c.Name, Group: s.Group, Replica: s.Replicas[r.IntN(len(s.Replicas))].ID})
 		}
+	}
+}
+
+func compareLists(t *testing.T, m *Machine, origin Key) {
+	t.Helper()
+	var all, own, mirrors []*Stream
+	for _, k := range slices.SortedFunc(maps.Keys(m.mu.streams), Key.compare) {
+		s := m.mu.streams[k]
+		if all = append(all, s); k.Account != origin.Account {
+			continue
+		}
+		if own = append(own, s); s.Config.Mirror != nil && s.Config.Mirror.Name == origin.Name {
+			mirrors = append(mirrors, s)
+		}
+	}
+	if !slices.Equal(m.Streams(""), all) || !slices.Equal(m.Streams(origin.Account), own) || !slices.Equal(m.Mirrors(origin), mirrors) {
+		t.Fatalf("the index lists other streams than a scan for %v", origin)
 	}
 }
 

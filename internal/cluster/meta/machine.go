@@ -13,6 +13,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -169,16 +170,17 @@ func (m *Machine) load() error {
 // by account and name.
 func (m *Machine) Streams(account string) []*Stream {
 	m.mu.RLock()
-	all := make([]*Stream, 0, len(m.mu.streams))
-	for _, s := range m.mu.streams { // order: sorted below
-		if account == "" || s.Account == account {
-			all = append(all, s)
+	defer m.mu.RUnlock()
+	accounts := []string{account}
+	if account == "" {
+		accounts = slices.Sorted(maps.Keys(m.mu.index.accounts))
+	}
+	all := []*Stream{}
+	for _, name := range accounts {
+		if a := m.mu.index.accounts[name]; a != nil {
+			all = append(all, a.streams...)
 		}
 	}
-	m.mu.RUnlock()
-	slices.SortFunc(all, func(a, b *Stream) int {
-		return Key{a.Account, a.Config.Name}.compare(Key{b.Account, b.Config.Name})
-	})
 	return all
 }
 
