@@ -342,14 +342,19 @@ type sealed struct {
 	spare   []byte // A buffer to use next.
 }
 
-// sealedKept is the largest buffer that an idle TLS connection holds on to.
-const sealedKept = 32 << 10
+// sealedKept is the largest buffer that an idle TLS connection holds on to. Larger output borrows a buffer.
+const sealedKept = 1 << 10
 
 func (s *sealed) Write(p []byte) (int, error) {
 	s.mu.Lock()
 	if !s.keeping {
 		s.mu.Unlock()
 		return s.Conn.Write(p)
+	}
+	if n := len(s.buf) + len(p); n > max(cap(s.buf), sealedKept) {
+		outgrown := s.buf
+		s.buf = append(bufpool.Get(max(2*n, bufpool.MinBytes))[:0], outgrown...)
+		bufpool.Put(outgrown)
 	}
 	s.buf = append(s.buf, p...)
 	s.mu.Unlock()
@@ -378,6 +383,8 @@ func (s *sealed) putBack(b []byte, n int) (empty bool) {
 	if n == len(b) {
 		if cap(b) <= sealedKept {
 			s.spare = b[:0]
+		} else {
+			bufpool.Put(b)
 		}
 		return len(s.buf) == 0
 	}

@@ -246,7 +246,7 @@ func (c *Consumer) run(t *Turn) (more bool) {
 			c.servePush(t)
 		}
 	}
-	c.peeked = false
+	c.peeked, c.next = false, delivery{} // The message would keep the buffer of its whole batch alive.
 	if t.room() {
 		c.source.skipTo(t.Reader.State().LastSeq)
 		c.beat(t)
