@@ -111,6 +111,8 @@ var waysIn = []*wayIn{
 		name: "consumer delivery", send: sendByDelivery, exempt: exemptions(byServer, guardStreams, noStream),
 		announce: func(c *guardCell, key string) {
 			c.manage("STREAM.CREATE.N", map[string]any{"name": "N", "subjects": []string{"n.*"}, "subject_transform": map[string]any{"src": "n.*", "dest": "news.$1"}})
+			_, err := c.admin.SubscribeSync("news.of.all") // The user's wildcard does not bind the consumer.
+			must(c.t, err)
 			c.call("CONSUMER.CREATE.N.all", map[string]any{"stream_name": "N", "config": map[string]any{"durable_name": "all", "deliver_subject": "news.of.all"}})
 			must(c.t, c.admin.Publish("n."+key, nil))
 		},

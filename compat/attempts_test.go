@@ -89,6 +89,8 @@ func besiege(t *testing.T) *siege {
 			}
 		})
 		must(t, err)
+		_, err = nc.Subscribe("mine", func(*nats.Msg) {}) // The wildcard alone would bind no consumer.
+		must(t, err)
 		must(t, nc.Flush())
 		s.users[name] = nc
 	}

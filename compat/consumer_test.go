@@ -307,3 +307,28 @@ func TestNoStream(t *testing.T) {
 		t.Fatalf("error %v, want no responders", err)
 	}
 }
+
+// Some clients subscribe only after they have created their consumer, and a durable consumer's client may be offline.
+func TestWildcardSubscriberDoesNotConsume(t *testing.T) {
+	t.Parallel()
+	js := jetStream(t, shared())
+	stream(t, js, jetstream.StreamConfig{})
+	nc, inbox := js.Conn(), nats.NewInbox()
+	_, err := nc.SubscribeSync(inbox + ".>")
+	must(t, err)
+	old, err := nc.JetStream(nats.MaxWait(wait))
+	must(t, err)
+	_, err = old.AddConsumer(name(t), &nats.ConsumerConfig{Durable: "d", DeliverSubject: inbox + ".d", AckPolicy: nats.AckNonePolicy})
+	must(t, err)
+	publish(t, js, 0, 3)
+	info, err := old.ConsumerInfo(name(t), "d")
+	must(t, err)
+	equal(t, "bound", info.PushBound, false)
+	sub, err := nc.SubscribeSync(inbox + ".d")
+	must(t, err)
+	for i := range 3 {
+		msg, err := sub.NextMsg(wait)
+		must(t, err)
+		equal(t, "data", string(msg.Data), fmt.Sprint(i))
+	}
+}

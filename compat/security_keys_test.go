@@ -42,7 +42,7 @@ func TestDocumentedHiddenKey(t *testing.T) {
 	must(t, err)
 
 	received := make(chan *nats.Msg, 1024)
-	for _, subj := range []string{">", "$KV.shop.>", "_INBOX.>", "_INBOX_app.>"} {
+	for _, subj := range []string{">", "$KV.shop.>", "_INBOX.>", "_INBOX_app.>", "_INBOX_app.push"} {
 		_, err := app.ChanSubscribe(subj, received)
 		must(t, err)
 	}

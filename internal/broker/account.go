@@ -2,6 +2,7 @@ package broker
 
 import (
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/subject"
@@ -124,6 +125,28 @@ func (a *Account) Interest(to, queue string) bool {
 	}
 	return slices.ContainsFunc(r.Plain, func(list []*Sub) bool { return slices.ContainsFunc(list, reach.includes) })
 }
+
+// Binds reports whether a push consumer with the given deliver subject, or Address, and deliver group has a subscriber.
+// As on nats-server, a client's wildcard does not count, here or on any other server: it observes the deliveries, but the
+// consumer must wait for its own client. The wildcard of a stream or a service import counts.
+func (a *Account) Binds(to, queue string) bool {
+	subj, reach := SplitAddress(to)
+	binds := func(s *Sub) bool {
+		return (s.subject == subj || s.remote == nil && s.shadowOf == nil && s.client == nil) && reach.includes(s)
+	}
+	r := matches.Get().(*subject.Result[*Sub])
+	defer matches.Put(r)
+	a.subs.Match(subj, r)
+	for _, g := range r.Groups {
+		if (queue == "" || queue == g.Name) && slices.ContainsFunc(g.Members, binds) {
+			return true
+		}
+	}
+	return queue == "" && anySub(r.Plain, binds)
+}
+
+// matches keeps Binds, which runs for each watcher and change, from allocating.
+var matches = sync.Pool{New: func() any { return new(subject.Result[*Sub]) }}
 
 // Acts reports whether the server itself does something with messages to any subject of the pattern: a stream stores
 // them, the API answers, or they go to another account.

@@ -20,6 +20,8 @@ type limitedCluster struct {
 	*testCluster
 	conf  string
 	conns map[int]*nats.Conn
+
+	subscriber int // the server whose client subscribes to each new watcher; 0 for none
 }
 
 func newLimitedCluster(t *testing.T, limits string) *limitedCluster {
@@ -97,6 +99,9 @@ func (c *limitedCluster) leader(server int, stream string) int {
 
 // watch creates a push watcher of stream W that fails over. more is added to its configuration.
 func (c *limitedCluster) watch(server int, name, more string) int {
+	if c.subscriber != 0 {
+		c.subscribe(c.subscriber, "d."+name)
+	}
 	return c.ask(server, "$JS.API.CONSUMER.CREATE.W."+name, fmt.Sprintf(`{"stream_name":"W","config":{"name":%q,"deliver_subject":"d.%[1]s",
 		"ack_policy":"none","mem_storage":true,"num_replicas":1,"max_deliver":1,"flow_control":true,"idle_heartbeat":5000000000%s}}`, name, more))
 }
@@ -119,7 +124,7 @@ func TestConsumerLimitHoldsAcrossStepDowns(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newLimitedCluster(t, limit[0])
 				c.must(1, "$JS.API.STREAM.CREATE.W", `{"name":"W","num_replicas":3`+limit[1]+`}`)
-				c.subscribe(1, "d.>")
+				c.subscriber = 1
 				c.must(1, "$JS.API.CONSUMER.CREATE.W.durable", `{"stream_name":"W","config":{"durable_name":"durable"}}`)
 				c.watchers(1, "first", 2)
 				for round, want := range []int{2, 0, 0} {
@@ -158,8 +163,9 @@ func TestConsumerLimitCountsWatchersThatFailOver(t *testing.T) {
 		c.must(1, "$JS.API.STREAM.CREATE.W", `{"name":"W","num_replicas":3}`)
 		lost := c.leader(1, "W")
 		other := lost%3 + 1
-		c.subscribe(lost, "d.>")
+		c.subscriber = lost
 		c.watchers(lost, "w", 5)
+		c.subscriber = 0
 		time.Sleep(time.Second)
 		c.stop(lost)
 		if got := c.watchers(other, "early", 5); got != 0 {
@@ -186,7 +192,7 @@ func TestConsumerLimitHoldsAcrossRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newLimitedCluster(t, "max_consumers: 5")
 		c.must(1, "$JS.API.STREAM.CREATE.W", `{"name":"W","placement":{"tags":["n1"]}}`)
-		c.subscribe(2, "d.>")
+		c.subscriber = 2
 		c.watchers(2, "w", 5)
 		time.Sleep(2 * time.Second)
 		c.stop(1)

@@ -221,3 +221,16 @@ test("objects in parts, links, seal", async () => {
   await assert.rejects(os.putBlob({ name: "no" }, content.slice(0, 5)));
   await os.destroy();
 });
+
+// The client pulls again only if the refusal of its outdated pin returns the request's batch.
+test("a consumer continues after it was unpinned", { timeout: 25_000 }, async () => {
+  const name = await stream(3);
+  await jsm.consumers.add(name, { durable_name: "p", ack_policy: "explicit", priority_groups: ["g"], priority_policy: "pinned_client" });
+  const messages = await (await js.consumers.get(name, "p")).consume({ group: "g", max_messages: 1 });
+  for await (const m of messages) {
+    await m.ackAck();
+    if (m.seq === 3) break;
+    await jsm.consumers.unpin(name, "p", "g");
+  }
+  await jsm.streams.delete(name);
+});

@@ -137,7 +137,7 @@ func (c *Consumer) run(w *worker) (again bool) {
 	}
 	t := &w.turn
 	t.Reset(now)
-	t.Interest, t.Load = c.set.interest, c.set.load
+	t.Load = c.set.load
 	w.consumer, w.result = c, turnResult{}
 	c.turn(w)
 	result := w.result
@@ -192,6 +192,9 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	}
 	if briefOnly && !c.machine.Brief(t.Reader) {
 		return d, false
+	}
+	if t.Interest = c.set.binds; c.machine.IsPull() {
+		t.Interest = c.set.interest // Clients collect the replies to pull requests with a wildcard.
 	}
 	if c.doubted.Load() {
 		c.doubted.Store(false)

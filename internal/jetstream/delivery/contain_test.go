@@ -13,11 +13,11 @@ func TestPanicStopsOneConsumer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := bucket(t)
 		var poisoned atomic.Bool
-		g.set.interest = func(subject, queue string) bool {
+		g.set.binds = func(subject, queue string) bool {
 			if poisoned.Load() && subject == "bad" {
 				panic("poisoned")
 			}
-			return g.account.Interest(subject, queue)
+			return g.account.Binds(subject, queue)
 		}
 		good, bad := g.listen("good"), g.listen("bad")
 		for _, name := range []string{"good", "bad"} {

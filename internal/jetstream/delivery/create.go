@@ -86,7 +86,7 @@ func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Rea
 		}
 		c.removals = consumer.NewRemovalFeed(source.Removals(), &what)
 		m := consumer.New(r, what, nil, now)
-		m.Bind(&consumer.Turn{Interest: s.interest, Now: now})
+		m.Bind(&consumer.Turn{Interest: s.binds, Now: now})
 		info = m.Info(now)
 		return m
 	}) {
@@ -124,7 +124,7 @@ func (c *Consumer) checkUpdate(cfg *api.ConsumerConfig) *api.Error {
 	if err := consumer.CheckUpdate(old, cfg); err != nil {
 		return err
 	}
-	if old.DeliverSubject != cfg.DeliverSubject && c.set.interest(old.DeliverAddress(), old.DeliverGroup) {
+	if old.DeliverSubject != cfg.DeliverSubject && c.set.binds(old.DeliverAddress(), old.DeliverGroup) {
 		return api.ErrConsumerNameInUse
 	}
 	return nil

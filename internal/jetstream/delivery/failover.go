@@ -419,7 +419,7 @@ func (f *failover) recreate(k watcherKey, w *remoteWatcher, now time.Time) {
 	set, source := f.svc.Of(cs), cs.Machine()
 	state, current := f.prepare(k, w)
 	client := state.clientAddress()
-	if !current || set == nil || source == nil || !cs.Readable() || !set.interest(client, "") || !f.responsible(set, w, client, now) {
+	if !current || set == nil || source == nil || !cs.Readable() || !set.binds(client, "") || !f.responsible(set, w, client, now) {
 		return
 	}
 	set.takeOver(source, &state)

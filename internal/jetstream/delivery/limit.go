@@ -69,7 +69,7 @@ func (f *failover) awaited(s *Set, c Creation) (count int) {
 	}
 	f.mu.Unlock()
 	for _, w := range lost {
-		if s.Get(w.name) == nil && (!c.Resumes && time.Since(w.since) < reconnectGrace || s.interest(w.client, "")) {
+		if s.Get(w.name) == nil && (!c.Resumes && time.Since(w.since) < reconnectGrace || s.binds(w.client, "")) {
 			count++
 		}
 	}

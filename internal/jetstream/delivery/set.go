@@ -25,7 +25,8 @@ type Set struct {
 	group    Group
 	host     Host
 	account  *broker.Account
-	interest func(subject, queue string) bool
+	interest func(subject, queue string) bool // account.Interest, for pull requests
+	binds    func(subject, queue string) bool // account.Binds, for push consumers
 
 	mu     sync.Mutex
 	all    map[string]*Consumer
@@ -67,7 +68,7 @@ const recentMsgs = 128
 func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
 	t := s.opts.Tenants.Get(g.Account())
 	return &Set{
-		svc: s, sched: s.schedulers.Of(t), tenant: t, group: g, host: h, account: a, interest: a.Interest,
+		svc: s, sched: s.schedulers.Of(t), tenant: t, group: g, host: h, account: a, interest: a.Interest, binds: a.Binds,
 		all: make(map[string]*Consumer), held: make(map[string]int),
 	}
 }

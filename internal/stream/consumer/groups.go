@@ -92,9 +92,11 @@ func (c *Consumer) groupRefusal(p *Pull) string {
 	return ""
 }
 
-// admit refuses a request that bears the pin of another time, and prolongs the right one.
+// admit refuses a request with an outdated pin if another client is pinned, and extends the current pin. While no client
+// is pinned, choose refuses the request later, as nats-server does. Only that status returns the request's batch, without
+// which the JavaScript client does not pull again.
 func (p *pins) admit(w *waiting, cfg *api.ConsumerConfig, t *Turn) bool {
-	if cfg.PriorityPolicy != api.PriorityPinnedClient || w.PinID == "" {
+	if cfg.PriorityPolicy != api.PriorityPinnedClient || w.PinID == "" || p.idOf(w.Group) == "" {
 		return true
 	}
 	if p.idOf(w.Group) != w.PinID {
