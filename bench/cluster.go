@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cleatkv/cleat/test/process"
 )
 
 // cluster is the running servers of one system.
@@ -27,7 +29,7 @@ type cluster struct {
 	profiling                  []string // nil unless the servers are profiled
 
 	proxies []net.Listener
-	servers []*process
+	servers []server
 }
 
 func startCluster(s *system, w *workload, dir string, profiled bool) (_ *cluster, err error) {
@@ -73,7 +75,7 @@ func (c *cluster) start() error {
 				return err
 			}
 		}
-		p, err := startProcess(slices.Concat(c.system.command, args), c.dir, filepath.Join(c.dir, name+".log"))
+		p, err := startServer(slices.Concat(c.system.command, args), c.dir, filepath.Join(c.dir, name+".log"))
 		if err != nil {
 			return err
 		}
@@ -140,7 +142,7 @@ func (c *cluster) logs() string {
 
 func (c *cluster) kill() {
 	for _, p := range c.servers {
-		p.kill()
+		p.Kill()
 	}
 	c.servers = nil
 }
@@ -162,7 +164,7 @@ func (c *cluster) cpu() (sum time.Duration) {
 // mib sums a memory field of /proc/PID/status over the servers.
 func (c *cluster) mib(field string) (sum float64) {
 	for _, p := range c.servers {
-		sum += float64(firstNumber(p.proc("status"), field+":")) / 1024
+		sum += float64(process.ProcField(p.Pid(), "status", field)) / 1024
 	}
 	return sum
 }

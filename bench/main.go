@@ -27,6 +27,7 @@ type options struct {
 	peers        bool
 	natsServer   string
 	reuse        bool
+	table        string
 	profile      string
 	profiler     *profiler // nil without profile
 }
@@ -49,6 +50,7 @@ func main() {
 	flag.StringVar(&o.natsServer, "nats-server", "", "measure this `binary` instead of building the peers, and leave the manual alone")
 	flag.BoolVar(&o.reuse, "reuse", false, "run all rounds on one cluster, which is faster, but the systems do not take turns")
 	flag.StringVar(&o.profile, "profile", "", "write the CPU profile of cleat's servers to this `file`; needs -peers=false")
+	flag.StringVar(&o.table, "publish", "", "with -only, rewrite this one `table` of the manual")
 	flag.Usage = func() {
 		flag.PrintDefaults()
 		fmt.Fprintln(os.Stderr, "Workloads (* only with -only):")
@@ -112,6 +114,8 @@ func run(o options) (err error) {
 	fmt.Print(r.report())
 	if o.only == "" && o.steps == nil && o.peers && o.natsServer == "" {
 		err = r.publish(o.root)
+	} else if o.table != "" && failures == nil {
+		err = r.publishTable(o.root, o.table)
 	}
 	return errors.Join(err, failures)
 }

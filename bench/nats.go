@@ -119,18 +119,7 @@ func (d *natsDriver) addBuckets(n int) error {
 		config.Name, config.Subjects = "KV_"+name, []string{"$KV." + name + ".>"}
 		return retry(40*time.Second, func() error { _, err := d.js.CreateStream(context.Background(), config); return err })
 	}
-	const creators = 16
-	var all sync.WaitGroup
-	errs := make([]error, creators)
-	for c := range creators {
-		all.Go(func() {
-			for i := c; i < n && errs[c] == nil; i += creators {
-				errs[c] = create(fmt.Sprint(bucket, i))
-			}
-		})
-	}
-	all.Wait()
-	return errors.Join(errs...)
+	return inParallel(n, func(i int) error { return create(fmt.Sprint(bucket, i)) })
 }
 
 func (d *natsDriver) load(keys int) error {

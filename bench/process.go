@@ -12,62 +12,42 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cleatkv/cleat/test/process"
 )
 
-// process is a running server.
-type process struct {
-	cmd    *exec.Cmd
-	exited chan struct{}
-}
+// server is a running server process.
+type server struct{ *process.Program }
 
-// startProcess starts a server that the kernel kills when this program ends.
-func startProcess(args []string, dir, log string) (*process, error) {
-	out, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return nil, err
-	}
-	defer out.Close()
-	p := &process{exec.Command(args[0], args[1:]...), make(chan struct{})}
-	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = dir, out, out
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	started := make(chan error)
+// startServer starts a server that the kernel kills when this program ends.
+func startServer(args []string, dir, log string) (s server, err error) {
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	started := make(chan struct{})
 	go func() {
-		defer close(p.exited)
 		runtime.LockOSThread() // Pdeathsig fires when the forking thread ends.
 		defer runtime.UnlockOSThread()
-		started <- p.cmd.Start()
-		_ = p.cmd.Wait() // It ends by SIGKILL.
+		p, failed := process.Spawn(cmd, log)
+		s, err = server{p}, failed
+		if close(started); failed == nil {
+			<-p.Done()
+		}
 	}()
-	return p, <-started
+	<-started
+	return s, err
 }
 
-func (p *process) kill() {
-	_ = p.cmd.Process.Kill() // It may have exited.
-	<-p.exited
-}
+func (s server) proc(file string) string { return fmt.Sprintf("/proc/%d/%s", s.Pid(), file) }
 
-func (p *process) proc(file string) string {
-	return fmt.Sprintf("/proc/%d/%s", p.cmd.Process.Pid, file)
-}
-
-// cpu returns the time that the process has run. /proc/PID/stat counts in steps of 10 ms, so this sums the scheduler's
+// cpu returns the time that the process has run. process.CPU counts in steps of 10 ms, so this sums the scheduler's
 // exact figures of the threads; Go programs do not end threads.
-func (p *process) cpu() (sum time.Duration) {
-	threads, _ := filepath.Glob(p.proc("task/*/schedstat")) // The pattern is valid.
+func (s server) cpu() (sum time.Duration) {
+	threads, _ := filepath.Glob(s.proc("task/*/schedstat")) // The pattern is valid.
 	for _, thread := range threads {
-		sum += time.Duration(firstNumber(thread, ""))
+		text, _ := os.ReadFile(thread) // An exited process has no figures.
+		first, _, _ := strings.Cut(string(text), " ")
+		n, _ := strconv.ParseInt(first, 10, 64)
+		sum += time.Duration(n)
 	}
 	return sum
-}
-
-// firstNumber returns the number after the prefix in the first line of a file that starts with it, or 0.
-func firstNumber(file, prefix string) int64 {
-	text, _ := os.ReadFile(file) // An exited process has no figures.
-	for line := range strings.Lines(string(text)) {
-		if rest, ok := strings.CutPrefix(line, prefix); ok {
-			n, _ := strconv.ParseInt(strings.Fields(rest)[0], 10, 64)
-			return n
-		}
-	}
-	return 0
 }

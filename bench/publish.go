@@ -29,6 +29,16 @@ func (r *results) publish(root string) error {
 		os.WriteFile(filepath.Join(root, "docs", "benchmarks.svg"), []byte(r.chart(throughput)), 0o644))
 }
 
+// publishTable rewrites one table of the manual.
+func (r *results) publishTable(root, name string) error {
+	for _, t := range tables {
+		if text := r.markdown(t, r.published(), true); t.name == name && text != "" {
+			return rewrite(filepath.Join(root, "docs", "benchmarks.md"), map[string]string{name: text})
+		}
+	}
+	return fmt.Errorf("-publish: no table %q was measured", name)
+}
+
 func (r *results) method(root string) (string, error) {
 	list := exec.Command("go", "list", "-m", "-f", "{{.Version}}", natsModule, "go.etcd.io/etcd/server/v3")
 	list.Dir = filepath.Join(root, "bench")

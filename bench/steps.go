@@ -16,11 +16,12 @@ import (
 type metric int
 
 const (
-	rate   metric = iota // operations per second
-	cpu                  // µs of all servers per operation
-	p99                  // ms
-	memory               // resident MiB of all servers
-	wait                 // ms
+	rate       metric = iota // operations per second
+	cpu                      // µs of all servers per operation
+	p99                      // ms
+	memory                   // resident MiB of all servers
+	wait                     // ms
+	memoryEach               // KiB of all servers per client
 )
 
 type metrics map[metric]float64
@@ -30,6 +31,7 @@ type trial struct {
 	options
 	cluster *cluster
 	driver  driver
+	fleet   fleet
 	keys    int
 	seed    uint64
 
@@ -42,6 +44,9 @@ func (t *trial) prepare() error {
 	}
 	if n := t.cluster.workload.buckets; n > 0 {
 		return t.driver.addBuckets(n)
+	}
+	if t.cluster.workload.fleet > 0 {
+		return t.fleet.start(t.cluster)
 	}
 	if t.keys == 0 {
 		return nil
@@ -263,11 +268,8 @@ func restart(t *trial) (metrics, error) {
 // failover kills the leader while one client puts through a follower, and measures the longest time between two
 // acknowledgements. It leaves the cluster degraded, so it must be a workload's last step.
 func failover(t *trial) (metrics, error) {
-	var leader int
-	if err := retry(30*time.Second, func() (err error) { // Followers may still be catching up with the previous step.
-		leader, err = t.driver.leader()
-		return err
-	}); err != nil {
+	leader, err := t.settledLeader()
+	if err != nil {
 		return nil, err
 	}
 	p, err := t.driver.probe((leader + 1) % len(t.cluster.servers))
@@ -280,7 +282,7 @@ func failover(t *trial) (metrics, error) {
 	}
 	var killed atomic.Bool
 	time.AfterFunc(200*time.Millisecond, func() {
-		t.cluster.servers[leader].kill()
+		t.cluster.servers[leader].Kill()
 		killed.Store(true)
 	})
 	var longest time.Duration
@@ -294,6 +296,31 @@ func failover(t *trial) (metrics, error) {
 		longest = max(longest, time.Since(last))
 	}
 	return metrics{wait: milliseconds(longest)}, nil
+}
+
+// settledLeader returns the leader once the followers have caught up with the previous step.
+func (t *trial) settledLeader() (leader int, err error) {
+	err = retry(30*time.Second, func() (err error) {
+		leader, err = t.driver.leader()
+		return err
+	})
+	return leader, err
+}
+
+// inParallel calls f for 0 to n-1 on several goroutines, each of which stops at its first error.
+func inParallel(n int, f func(i int) error) error {
+	const workers = 16
+	var all sync.WaitGroup
+	errs := make([]error, workers)
+	for w := range workers {
+		all.Go(func() {
+			for i := w; i < n && errs[w] == nil; i += workers {
+				errs[w] = f(i)
+			}
+		})
+	}
+	all.Wait()
+	return errors.Join(errs...)
 }
 
 // retry calls f until it succeeds or the limit has passed.

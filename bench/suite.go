@@ -16,6 +16,7 @@ const (
 	keySpace   = 100_000
 
 	largeBytes, largeClients = 64 << 10, 16
+	smallFleet, largeFleet   = 1000, 5000
 
 	// A retained revision counts as more than twice valueBytes, so windowPuts overwrites fill a window of windowBytes.
 	windowBytes = 30_000_000
@@ -32,6 +33,7 @@ type workload struct {
 	keys       int               // loaded before the first step
 	overwrites int               // of those keys, at random, before the first step
 	buckets    int               // more buckets, created before the first step
+	fleet      int               // clients with views, started before the first step
 	steps      []step
 
 	without     []kind
@@ -65,6 +67,8 @@ var suite = []*workload{
 		bucket:  map[string]string{"cleat.audit": "true", "cleat.retain": "24h", "cleat.retain_bytes": fmt.Sprint(windowBytes)},
 		without: []kind{etcd}},
 	{name: "thousand", servers: 3, buckets: 1000, steps: []step{{"spread", spreadPuts}}, without: []kind{natsFsync, etcd}},
+	fleetWorkload(smallFleet),
+	fleetWorkload(largeFleet),
 	{name: "keys", servers: 1, keys: keySpace, steps: []step{{"restart", restart}}, without: slowToLoad},
 	{name: "rocksdb", servers: 1, keys: 500_000, steps: []step{get64, {"restart", restart}},
 		bucket: map[string]string{"cleat.storage": "rocksdb"}, without: peers},
@@ -141,6 +145,7 @@ var (
 			{"CPU per put, µs", "thousand/spread", cpu, ""},
 			{"Memory, MiB", "thousand/spread", memory, ""},
 		}},
+		fleetTable(),
 		{"disk", []row{
 			{"Limit per second, log only", "disk/once", rate, ""},
 			{"Limit per second, log and storage engine", "disk/twice", rate, ""},
@@ -214,6 +219,7 @@ func (w *workload) run(o options, s *system, round int, r *results) error {
 		t.driver = &etcdDriver{c: c}
 	}
 	defer t.driver.close()
+	defer t.fleet.close()
 	if err := t.prepare(); err != nil {
 		return fmt.Errorf("%w\n%s", err, c.logs())
 	}
