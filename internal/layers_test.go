@@ -58,6 +58,7 @@ const policy = `
 	cluster/bootstrap < cluster/membership;
 	cluster/membership, cluster/placer, stream, ENGINES, kv < cluster;
 
+	cluster/progress < cluster;
 	api < cluster/placement < cluster, cli/clusterview;
 
 	# The front end.

@@ -24,7 +24,7 @@ import (
 // where they run. Packages below them (the engines, stream/consumer) are included, except test suites.
 var machines = []string{
 	"invariant", "subject", "header", "sys/gather", "wire", "api", "kv", "storage", "wal", "stream", "replica",
-	"cluster/meta", "cluster/bootstrap", "cluster/repair",
+	"cluster/meta", "cluster/bootstrap", "cluster/repair", "cluster/progress",
 }
 
 // loops are the files of machine packages that are exempt from a rule, with the reason. Most hold an event loop, which

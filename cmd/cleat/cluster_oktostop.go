@@ -15,7 +15,8 @@ func (k *clusterCommand) okToStopCommand() *cobra.Command {
 		Use:   "ok-to-stop <server>",
 		Short: "Check that a server can stop without losing a quorum",
 		Long: `Exits with 0 only if the meta group and every replicated bucket and stream keep a caught-up quorum without the server,
-and with 4 otherwise. It changes nothing, and requires a user of the system account.
+and with 4 otherwise. It changes nothing, and requires a user of the system account. A replica counts only if its
+server completes an fsync now.
 
 Buckets with one replica on the server are listed, because they are offline while it is stopped. Use --for-good before
 you discard the server's disk: those buckets then fail the check too.`,
@@ -36,6 +37,7 @@ func (r *clusterRun) okToStop(ctx context.Context, server string, forGood bool) 
 	if err != nil {
 		return err
 	}
+	r.cluster.ProbeDisks(ctx, v)
 	report, err := v.OKToStop(server, forGood)
 	if err != nil {
 		return err

@@ -15,6 +15,7 @@ type Dismissal uint8
 const (
 	DismissIsolated     Dismissal = iota // the server is cut off from a bucket that the client relies on
 	DismissSessionEnded                  // the client's ephemeral keys are gone
+	DismissSlow                          // the server is not keeping up
 )
 
 // Dismissible is a connection that the server may close to make its client reconnect. Leaf connections do not implement

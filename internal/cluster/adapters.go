@@ -31,9 +31,11 @@ func (r registeredGroups) Streams() (all []placer.Stream) {
 // placedStream adapts a stream to placer.Stream.
 type placedStream struct{ s *Stream }
 
-func (p placedStream) Assignment() *meta.Stream      { return p.s.Assignment() }
-func (p placedStream) LeaderSince() time.Time        { return p.s.since.Get() }
-func (p placedStream) CanLead(member uint64) bool    { return !p.s.stateless.has(member) }
+func (p placedStream) Assignment() *meta.Stream { return p.s.Assignment() }
+func (p placedStream) LeaderSince() time.Time   { return p.s.since.Get() }
+func (p placedStream) CanLead(member uint64) bool {
+	return !p.s.stateless.has(member) && p.s.c.view().MayLead(p.s.server(member))
+}
 func (p placedStream) Converge(voters []uint64) bool { return p.s.converge(voters, nil) }
 
 func (p placedStream) Status() replica.Status {

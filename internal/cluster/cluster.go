@@ -38,6 +38,7 @@ type Cluster struct {
 	lossMarks    lossMarks
 	witness      *membership.Witness
 	dirWatch     *host.DirWatch
+	vitals       *vitals
 	full         *fullDisks
 	newcomers    newcomers
 	leaseStats   replica.ReadLeaseStats

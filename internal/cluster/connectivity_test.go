@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster/peers"
 )
 
 // peerTLS returns the configuration of a peer whose certificate is valid for the given addresses, and trusted by pool.
@@ -90,12 +89,12 @@ func TestPartialPartitionFailsReadiness(t *testing.T) {
 		cut, other := (home+1)%3, (home+2)%3
 		blocked.Store(&[2]string{c.routes[cut], c.routes[home]})
 		c.servers[cut].Transport.Reconnect(c.servers[home].ServerID())
-		time.Sleep(2 * peers.PartitionAfter)
+		time.Sleep(2 * strandedFor)
 		if err := c.servers[cut].Serving(); err == nil || !strings.Contains(err.Error(), syscall.EHOSTUNREACH.Error()) {
 			t.Errorf("the partitioned server reports %v", err)
 		}
 		c.servers[home].Close()
-		time.Sleep(2 * peers.PartitionAfter)
+		time.Sleep(2 * strandedFor)
 		for _, i := range []int{cut, other} {
 			if err := c.servers[i].Serving(); err != nil {
 				t.Errorf("a bucket that is down for everyone makes n%d unready: %v", i, err)

@@ -30,10 +30,6 @@ type ReplicaInfo struct {
 	Apart   uint64        // a log entry at which it has another history than the member here, see package consistency; 0 if there is none
 }
 
-// currentLag is how many log entries a member that counts as current may be behind: what is on its
-// way at any moment.
-const currentLag = 64
-
 // MetaInfo describes the meta group.
 func (c *Cluster) MetaInfo() GroupInfo {
 	if c.Meta() == nil {
@@ -87,7 +83,7 @@ func (g *group) member(m meta.Replica, leader uint64, st *replica.Status) Replic
 	if p.Active {
 		r.Silent += replica.TickInterval // It was in this tick, or some time in the one counted last; not never.
 	}
-	r.Current = p.Active && !p.Learner && !p.Snap && !r.Offline && r.Lag <= currentLag
+	r.Current = p.Active && !p.Learner && !p.Snap && !r.Offline && g.c.view().Follows(m.Server, r.Lag)
 	return r
 }
 
@@ -96,9 +92,6 @@ func (g *group) member(m meta.Replica, leader uint64, st *replica.Status) Replic
 func (c *Cluster) Room() (bytes int64, ok bool) {
 	return c.upkeep.room.Free()
 }
-
-// Lags reports whether the local replica may be missing what was acknowledged a while ago, and cannot catch up now.
-func (s *Stream) Lags() bool { return s.c.upkeep.stall.lags.Load() }
 
 // Origin returns the cluster id, account and time that identify the source of a backup.
 func (c *Cluster) Origin(account string) *api.ListOrigin {

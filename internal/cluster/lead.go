@@ -93,6 +93,9 @@ func (t *leaderTransfer) successor(st *replica.Status) (uint64, error) {
 		if i < 0 || !slices.Contains(st.Conf.GetVoters(), m.ID) || !st.Members[i].Active || st.Members[i].Snap || t.stateless.has(m.ID) {
 			continue
 		}
+		if t.preferred == "" && !t.c.view().KeepsUp(m.Server) {
+			continue
+		}
 		if best == 0 || st.Members[i].Match > match {
 			best, match = m.ID, st.Members[i].Match
 		}

@@ -36,12 +36,13 @@ func New(o Options) *Cluster {
 	p, reg := peers.New(h), newRegistry(h, cmp.Or(o.Tenants, tenant.NewRegistry(o.Logger)))
 	groups := registeredGroups{reg}
 	c := &Cluster{Host: h, registry: reg, Peers: p, opts: o, stores: &stores{host: h}, full: newFullDisks(p), dirWatch: host.NewDirWatch(h)}
-	c.reconciler, c.upkeep, c.router, c.restoredDisk = newReconciler(c), newUpkeep(c), newRouter(h, p, reg), &restoredDisk{c: c}
+	c.vitals = newVitals(h, p)
+	c.reconciler, c.upkeep, c.router, c.restoredDisk = newReconciler(c), newUpkeep(c), newRouter(h, p, reg, c.view), &restoredDisk{c: c}
 	c.checker, c.elections = newChecker(h, p, o.CheckEvery), newElections(h, p)
 	c.witness = membership.NewWitness(h, p, groups, c.restoredDisk, c.reconciler.isCurrent)
 	c.Roster = membership.NewRoster(h, p, groups, c.witness.Answers)
 	c.joiner = membership.NewJoiner(h, p, groups, c.witness, c.Roster)
-	c.placer = placer.New(h, p, groups, placer.Options{ReplaceAfter: o.ReplaceAfter, BalanceAfter: o.balanceAfter, DiskFull: c.full.has})
+	c.placer = placer.New(h, p, groups, placer.Options{ReplaceAfter: o.ReplaceAfter, BalanceAfter: o.balanceAfter, DiskFull: c.full.has, KeepsUp: c.keepsUp})
 	c.snapshots = newSnapshots(h, p, reg, c.upkeep.room, o.TransferRate)
 	c.repairer = newRepairer(h, p, reg, c.stores, c.snapshots, c.upkeep.room, c.reconciler, o.quorumLossAfter)
 	return c
@@ -192,6 +193,7 @@ func (c *Cluster) run() {
 	c.Go(c.reconciler.reconcileLoop)
 	c.Go(c.upkeep.maintainLoop)
 	c.Go(c.upkeep.tickLoop)
+	c.Go(c.trackProgress)
 	c.Go(c.dirWatch.Run)
 	c.Go(func() { c.router.Run(c.Ctx) })
 	c.Go(c.reconciler.learnIssued)
@@ -250,7 +252,7 @@ func (c *Cluster) openMeta(id host.Identity, first []meta.Server) (err error) {
 	r, err := c.MetaShard.Open(c.restoredDisk.guardMeta(replica.Config{
 		Group: gid, ID: id.Member, Name: "meta", Log: c.Log, Machine: m,
 		Incarnation: rand.Uint64(), Logger: c.opts.Logger, Owner: c.metaGroup, Requeue: c.metaGroup.route.Requeue,
-		Home:  c.metaGroup.server,
+		Home: c.metaGroup.server, Electable: c.metaGroup.electable,
 		First: id.Founder && id.Member == 1, LogKept: c.opts.LogKept,
 	}))
 	if err != nil {

@@ -184,7 +184,6 @@ func (u *upkeep) checkpointAll() {
 func (u *upkeep) tickLoop() {
 	for range loop.Every(u.c.Ctx, tickEvery, nil) {
 		now := time.Now()
-		u.checkStall(now)
 		u.c.checkFullDisk(now)
 		u.c.Report("disk", u.room.Relieve(now))
 		u.c.Clock.Tick()

@@ -79,6 +79,9 @@ type Options struct {
 	// WallClock timestamps commands, in Unix nanoseconds; nil means the system clock.
 	WallClock func() int64
 
+	// CPUTime returns the CPU time that the process has used, which tells a busy server from a starved one. It may be nil.
+	CPUTime func() time.Duration
+
 	// LeaseClock times read leases. It must be monotonic and count suspended time; nil means the system's uptime.
 	LeaseClock func() time.Duration
 

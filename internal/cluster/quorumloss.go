@@ -77,7 +77,7 @@ func (d *quorumDiagnoser) check(s *Stream, led time.Time) {
 		s.leaderless.Store(nil)
 	} else if why != v.why {
 		s.leaderless.Store(&text)
-		s.logger().Error("Stream has no leader", "error", text)
+		s.logLeaderless(text)
 	}
 	v.why = why
 }
@@ -90,6 +90,9 @@ func (d *quorumDiagnoser) forget(s *Stream) {
 // diagnose tells the other members what is left of this server's log for the stream. From the reports received so far,
 // it then works out why the stream has no leader; see explain.
 func (d *quorumDiagnoser) diagnose(s *Stream, v *survey) (why, text string) {
+	if err := s.obstacle(); err != nil {
+		return err.Error(), err.Error() + d.peers.ConnectionErrors()
+	}
 	if silent := d.unreachable(s); len(silent) > 0 {
 		why = "no leader, and these servers with a replica do not answer: " + strings.Join(silent, ", ")
 		if !d.peers.ReachesMajority() {

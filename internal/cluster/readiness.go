@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -37,7 +38,8 @@ func (c *Cluster) Serving() error {
 	if c.opts.MessagesOnly {
 		return c.CheckGateway()
 	}
-	if err := c.MetaHealthy(); err != nil && !errors.Is(err, errMetaElection) {
+	// A fault that a majority shares leaves clients no better server.
+	if err := c.checkServer(!c.Clustered() || c.DiskFull()); err != nil && !errors.Is(err, errMetaElection) {
 		return err
 	}
 	if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed {
@@ -48,7 +50,7 @@ func (c *Cluster) Serving() error {
 			return err
 		}
 	}
-	return c.CheckPartition()
+	return c.checkLinks()
 }
 
 // checkMetaMembership returns an error until this server has caught up with the meta group and is a voter in it. Being
@@ -131,7 +133,10 @@ func (s *Stream) checkVoting(r *replica.Replica) error {
 
 // MetaHealthy reports whether something about streams could be decided now: nil, or why not. It is
 // the part of Healthy that is not about single streams.
-func (c *Cluster) MetaHealthy() error {
+func (c *Cluster) MetaHealthy() error { return c.checkServer(true) }
+
+// checkServer implements MetaHealthy. Unless strict is set, slowness counts only if this server is sidelined.
+func (c *Cluster) checkServer(strict bool) error {
 	if err := c.Failure(); err != nil {
 		return fmt.Errorf("the log failed: %w", err)
 	}
@@ -143,11 +148,14 @@ func (c *Cluster) MetaHealthy() error {
 		}
 		return fmt.Errorf("%w%s", errNoMetaLeader, c.ConnectionErrors())
 	}
-	if d := c.Log.SyncAge(); d > stallMax {
-		return errors.New(c.upkeep.stallText(d))
+	if d := c.Log.SyncAge(); strict && d > stallMax {
+		return c.stallError(d)
 	}
-	if c.Hung() {
-		return errors.New("the server's Raft groups have stopped making progress; see /stacksz")
+	if strict && c.Hung() {
+		return errHung
+	}
+	if err := c.Impairment(); err != nil && c.view().Own.Sidelined {
+		return err
 	}
 	if err := c.metaGroup.rep.Load().Status().Stopped; err != nil {
 		return fmt.Errorf("the meta group: %w", err)
@@ -164,6 +172,9 @@ func (c *Cluster) MetaHealthy() error {
 		}
 		if !c.ReachesMajority() {
 			return fmt.Errorf("%w%s", errNoMetaLeader, c.ConnectionErrors())
+		}
+		if err := c.metaGroup.obstacle(); err != nil {
+			return fmt.Errorf("%w: %w", errMetaElection, err)
 		}
 		return errMetaElection
 	}
@@ -220,11 +231,11 @@ func (s *Stream) Healthy() error {
 	case doubt != nil:
 		return doubt
 	case st.Leader == 0:
-		return errors.New("no leader")
+		return cmp.Or(s.obstacle(), errors.New("no leader"))
 	case st.CutOff && st.Leading:
 		return errors.New("no quorum")
 	case st.CutOff:
-		return errors.New("no contact with the leader")
+		return cmp.Or(s.obstacle(), errors.New("no contact with the leader"))
 	case st.Applied < replica.GenesisIndex:
 		if err := s.c.snapshots.awaited(s.group, r.ID(), time.Now()); err != nil {
 			return err

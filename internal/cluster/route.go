@@ -6,15 +6,16 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-func newRouter(h *host.Host, p *peers.Peers, reg *registry) *forward.Router {
+func newRouter(h *host.Host, p *peers.Peers, reg *registry, view func() *progress.View) *forward.Router {
 	p.Tell(forward.Fences, true)
-	return forward.NewRouter(requestLane{h, p}, func(id uint64) *forward.Route {
+	return forward.NewRouter(requestLane{h, p, view}, func(id uint64) *forward.Route {
 		if g := reg.group(wal.GroupID(id)); g != nil {
 			return g.route
 		}
@@ -26,6 +27,7 @@ func newRouter(h *host.Host, p *peers.Peers, reg *registry) *forward.Router {
 type requestLane struct {
 	*host.Host
 	*peers.Peers
+	view func() *progress.View
 }
 
 func (l requestLane) Self() uint64    { return l.ServerID() }
@@ -34,6 +36,11 @@ func (l requestLane) Flush(to uint64) { l.Transport.Flush(to, peer.LaneRequests)
 // Reachable reports whether a server can take API requests: it must be connected and have JetStream enabled.
 func (l requestLane) Reachable(server uint64) bool {
 	return l.Peers.Reachable(server) && !l.LacksJetStream(server)
+}
+
+// Responsive reports whether a server is a good choice for a request that others could serve too.
+func (l requestLane) Responsive(server uint64) bool {
+	return l.Peers.Responsive(server) && !l.view().Of(server).Sidelined
 }
 
 func (l requestLane) Ask(to uint64, flow peer.Flow, kind peer.Kind, head, body []byte) error {

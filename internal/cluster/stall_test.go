@@ -58,13 +58,13 @@ func testLeaderWithStillDiskIsReplaced(t *testing.T) {
 		err := c.servers[lead].Healthy()
 		return err != nil && strings.Contains(err.Error(), "the disk of data has not completed an fsync")
 	})
-	if !c.servers[lead].Stream("$G", "KV_b").Lags() {
+	if !c.servers[lead].Stream("$G", "KV_b").PrefersLeader() {
 		t.Error("its replica does not lag")
 	}
 	heal()
 	eventually(t, "it is well again", func() bool { return c.servers[lead].Healthy() == nil })
 	eventually(t, "it has what it missed", func() bool {
 		v, err := get(t, waitStream(t, c.servers[lead], "KV_b"), "$KV.b.k")
-		return v == "meanwhile" && err == nil && !c.servers[lead].Stream("$G", "KV_b").Lags()
+		return v == "meanwhile" && err == nil && !c.servers[lead].Stream("$G", "KV_b").PrefersLeader()
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -16,6 +17,8 @@ type Stats struct {
 
 	DiskSize, DiskFree int64         // of the data directory's file system, in bytes; DiskSize is 0 if unknown
 	ClockSkew          time.Duration // see Cluster.ClockSkew
+
+	Progress progress.Server
 
 	ReadLeases ReadLeaseStats
 }
@@ -33,7 +36,7 @@ type GroupStats struct {
 
 // Stats returns the server's Raft, log and disk statistics. Any goroutine may call it, also before the server has joined.
 func (c *Cluster) Stats() Stats {
-	f := Stats{ClockSkew: c.ClockSkew(), ReadLeases: readLeaseStats(&c.leaseStats)}
+	f := Stats{Progress: c.Progress(), ClockSkew: c.ClockSkew(), ReadLeases: readLeaseStats(&c.leaseStats)}
 	if c.Meta() != nil { // The log is opened before the meta group, and a server that has not joined has neither.
 		f.Log = c.Log.Stats()
 	}

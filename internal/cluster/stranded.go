@@ -128,8 +128,11 @@ func (w *strandedWatch) explain(s *Stream, unreachable []string) {
 		advice = minorityHelp
 	}
 	text := "no leader, and these servers, which may still hold the stream in memory, do not answer: " + strings.Join(unreachable, ", ") + ". " + advice
+	if err := s.obstacle(); err != nil {
+		text = err.Error()
+	}
 	if was := s.leaderless.Swap(&text); was == nil || *was != text {
-		s.logger().Error("Stream has no leader", "error", text)
+		s.logLeaderless(text)
 	}
 }
 

@@ -14,7 +14,6 @@ import (
 type upkeep struct {
 	c     *Cluster
 	room  *quota.Ledger
-	stall diskStall
 	timed timed
 	small checkpointQueue
 	slack compactionSlack

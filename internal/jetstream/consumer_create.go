@@ -63,7 +63,7 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 		c.refuse(err)
 		return
 	}
-	if c.svc.remote != nil && consumer.IsWatcher(&q.Config) && (c.forLeader(cs, &q) || !cs.ReachesLeader()) {
+	if c.svc.remote != nil && consumer.IsWatcher(&q.Config) && (c.forLeader(cs, &q) || !cs.Progress().HasLeader()) {
 		c.svc.dismiss.Watching(c.by.Client, cs, q.Config.DeliverSubject)
 	}
 	c.whereCreated(cs, &q, func() {

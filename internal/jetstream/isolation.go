@@ -16,7 +16,7 @@ var isolatedHeader = header.Set(nil, api.HeaderIsolated, "true")
 // needs, and reports whether it did. See dismiss.Service.Refuses.
 func (c *call) refusedInIsolation(m *broker.Msg) bool {
 	var cs *cluster.Stream
-	if c.svc.dismiss.Isolated() {
+	if c.svc.dismiss.Troubled() {
 		if i := c.route.stream(); i >= 0 {
 			cs = c.svc.cluster.Stream(c.account.broker.Name(), c.tokens[i])
 		} else if strings.HasPrefix(c.route.subject, "CLEAT.LEASE.") || strings.HasPrefix(c.route.subject, api.LockSubject) {
@@ -36,7 +36,7 @@ func (c *call) refusedInIsolation(m *broker.Msg) bool {
 
 // refusalHeader returns the header block of an error reply, which is usually nil.
 func (c *call) refusalHeader(err *api.Error) []byte {
-	if c.via == nil && err.Is(api.ErrUnavailable) && c.svc.dismiss.Isolated() {
+	if c.via == nil && err.Is(api.ErrUnavailable) && c.svc.dismiss.InOutage() {
 		return isolatedHeader
 	}
 	return nil

@@ -63,9 +63,9 @@ func (c *call) atLeader(cs *cluster.Stream, fn func()) {
 	c.where(cs, func() bool { return leadsHere(cs) }, fn)
 }
 
-// atReplica calls fn if the local replica is readable, and otherwise forwards the request to a server with one.
+// atReplica calls fn if the local replica is readable and keeping up, and otherwise forwards the request.
 func (c *call) atReplica(cs *cluster.Stream, fn func()) {
-	c.where(cs, func() bool { return cs.Readable() }, fn)
+	c.where(cs, func() bool { return cs.Readable() && (c.via != nil || !cs.PrefersLeader()) }, fn)
 }
 
 // leadsHere reports whether this server leads the stream and has applied its latest known configuration.

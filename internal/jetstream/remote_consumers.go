@@ -174,7 +174,7 @@ func ordered(cfg *api.ConsumerConfig) bool {
 // account. The server's own limit applies to each server separately.
 func (c consumerCall) forLeader(cs *cluster.Stream, q *api.ConsumerCreateRequest) bool {
 	m := cs.Machine()
-	if m == nil || !cs.Readable() {
+	if m == nil || !cs.Readable() || cs.PrefersLeader() {
 		return true
 	}
 	cfg := q.Config

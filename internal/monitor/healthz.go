@@ -21,6 +21,7 @@ type HealthWarning struct {
 	Type    string `json:"type"`
 	Account string `json:"account,omitempty"` // set if it concerns only that account
 	Peer    string `json:"peer,omitempty"`    // the server that cannot be reached
+	Via     string `json:"via,omitempty"`     // a server that does reach Peer
 	Warning string `json:"warning"`
 }
 

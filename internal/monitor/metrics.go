@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/sys/escape"
@@ -150,6 +151,8 @@ func (m collector) collectRaft(out emit) {
 		gauge("storage_disk_free_bytes", "Free space in the data directory's file system", float64(f.DiskFree))
 	}
 	gauge("cleat_clock_skew_seconds", "How far the wall clock is ahead of the majority's; 0 while they agree", f.ClockSkew.Seconds())
+	gauge("cleat_server_impaired", "1 if the server is not keeping up, because of its disk, CPU or network", boolean(f.Progress.Fault != progress.None))
+	gauge("cleat_server_link_broken", "1 if the server cannot reach a server that its peers reach", boolean(f.Progress.Partitioned))
 	if js := m.src.JetStream; js != nil {
 		gauge("storage_disk_full", "1 if the server refuses new values because its disk is full", boolean(js.Warnings().DiskFull))
 		gauge("cleat_streams_lost", "Streams that are lost, or have no replica reachable from this server", float64(len(js.Lost())))

@@ -18,3 +18,9 @@ func resources() (used time.Duration, mem int64) {
 	busy := s[0].Value.Float64() - s[1].Value.Float64()
 	return time.Duration(busy * float64(time.Second)), int64(s[2].Value.Uint64() - s[3].Value.Uint64())
 }
+
+// CPUTime returns the CPU time that the process has used, as estimated by the Go runtime.
+func CPUTime() time.Duration {
+	used, _ := resources()
+	return used
+}

@@ -236,6 +236,9 @@ type HealthQuery struct {
 	LeafRemotes bool `json:"leaf-remotes-connected"` // also require a connection to every enabled leaf remote
 	Operators   bool `json:"operators-valid"`        // nats-server's; refused, because ignoring it would report a false success
 
+	// Fsync first tests the disk with a write. It is available only to the system account, not over HTTP.
+	Fsync bool `json:"fsync"`
+
 	// If set, only that one.
 	Account  string `json:"account"`
 	Stream   string `json:"stream"`
@@ -263,6 +266,7 @@ const (
 
 	// Only in warnings.
 	HealthPeer        = "PEER"
+	HealthProgress    = "PROGRESS"
 	HealthQuota       = "QUOTA"
 	HealthCertificate = "CERTIFICATE"
 	HealthReload      = "RELOAD"

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -28,7 +29,9 @@ type testCluster struct {
 	disks map[int]vfs.FS
 	stops map[int]func()
 
-	logKept uint64 // see World.LogKept
+	logKept      uint64        // see World.LogKept
+	replaceAfter time.Duration // 0 keeps the default
+	stopError    error         // what Run must return when a server is stopped
 
 	checker system.Checker // see Options.Check
 
@@ -86,6 +89,9 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+	if c.replaceAfter != 0 {
+		cfg.Cluster.ReplaceAfter = c.replaceAfter
+	}
 	if c.disks[i] == nil {
 		c.disks[i] = vfs.NewMem()
 	}
@@ -99,7 +105,7 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	go func() { ended <- Run(ctx, o) }()
 	c.stops[i] = func() {
 		cancel()
-		if err := <-ended; err != nil {
+		if err := <-ended; !errors.Is(err, c.stopError) {
 			c.t.Errorf("n%d: %v", i, err)
 		}
 	}

@@ -25,12 +25,20 @@ import (
 type partition struct {
 	mu       sync.Mutex
 	minority []int
+	links    [][2]int // further broken links
 }
 
 func (p *partition) set(minority ...int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.minority = minority
+	p.minority, p.links = minority, nil
+}
+
+// cut breaks only the given links.
+func (p *partition) cut(links ...[2]int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.links = links
 }
 
 // heal ends the partition, and waits until the stalled connections have noticed.
@@ -42,7 +50,8 @@ func (p *partition) heal() {
 func (p *partition) separates(a, b int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.Contains(p.minority, a) != slices.Contains(p.minority, b)
+	return slices.Contains(p.minority, a) != slices.Contains(p.minority, b) ||
+		slices.Contains(p.links, [2]int{a, b}) || slices.Contains(p.links, [2]int{b, a})
 }
 
 // dialFrom returns the dial function of server i. Its connections stall while they cross the partition.

@@ -33,6 +33,11 @@ func (h nodeHealth) Check(q monitor.HealthQuery) []monitor.HealthProblem {
 			return problems
 		}
 	}
+	if q.Fsync && n.cluster != nil {
+		if err := n.cluster.ProbeDisk(); err != nil {
+			return []monitor.HealthProblem{{Type: monitor.HealthJetStream, Error: err.Error()}}
+		}
+	}
 	if q.EnabledOnly && !q.ServerOnly {
 		return nil // The liveness probe: a restart would not solve any of the problems below.
 	}
@@ -104,7 +109,10 @@ func (h nodeHealth) warnings() (all []monitor.HealthWarning) {
 		}
 	}
 	for _, e := range n.cluster.PeerErrors() {
-		all = append(all, monitor.HealthWarning{Type: monitor.HealthPeer, Peer: e.Server, Warning: e.Error()})
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthPeer, Peer: e.Server, Via: n.cluster.ReachedVia(e.ID), Warning: e.Error()})
+	}
+	if err := n.cluster.Impairment(); err != nil && n.cluster.MetaHealthy() == nil {
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthProgress, Warning: err.Error()})
 	}
 	return all
 }

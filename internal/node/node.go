@@ -159,7 +159,7 @@ func Run(ctx context.Context, o Options) error {
 		}
 		n.configure(o.Config)
 		err := n.run(ctx)
-		if !errors.Is(err, cluster.ErrRestart) || o.Supervised || n.leaving.Load() || ctx.Err() != nil {
+		if !errors.Is(err, cluster.ErrRestart) || errors.Is(err, cluster.ErrDiskStalled) || o.Supervised || n.leaving.Load() || ctx.Err() != nil {
 			return err
 		}
 		n.log.Warn("Restarting the server", "reason", err.Error())
@@ -216,17 +216,6 @@ func (n *node) fail(err error) {
 	case n.fatal <- err:
 	default: // The server is stopping for another reason already.
 	}
-}
-
-// stop stops in the reverse order of starting, and goes on when a part fails to.
-func (n *node) stop() error {
-	n.log.Info("Initiating Shutdown...")
-	var errs []error
-	for _, f := range slices.Backward(n.stops) {
-		errs = append(errs, f())
-	}
-	n.log.Info("Server Exiting..")
-	return errors.Join(errs...)
 }
 
 func (n *node) writePidFile() error {

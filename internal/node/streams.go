@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
+	"github.com/cleatkv/cleat/internal/monitor"
 )
 
 // makeStreams makes what serves streams, and what connects this server to others. Nothing is opened
@@ -39,6 +40,9 @@ func (n *node) makeStreams() error {
 			return js.MaxMemory, js.MaxFile
 		},
 		OnFatal: n.fail, HoldFormat: n.flags.HoldFormat, TrustLocalData: n.flags.TrustLocalData,
+	}
+	if n.world.Dial == nil { // A simulated server has no process of its own.
+		o.CPUTime = monitor.CPUTime
 	}
 	if c.JetStream.Enabled {
 		var err error

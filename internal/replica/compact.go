@@ -61,7 +61,7 @@ func (r *Replica) Compact() {
 		r.retention.compactTo(r.retention.unneeded(r.retention.passed, logOnlyEntries))
 		return
 	}
-	durable := r.cfg.Machine.Durable().Index
+	durable := r.durable()
 	if planted.LogCutEarly.On() {
 		durable = r.applied
 	}
@@ -106,7 +106,7 @@ func (r *Replica) Outlive(d *wal.DamageError) bool {
 	if n := len(d.Lost); n > 0 && !d.Unknown {
 		last = d.Lost[n-1].Last
 	}
-	if r.cfg.LogOnly || r.installing || last > r.cfg.Machine.Durable().Index {
+	if r.cfg.LogOnly || r.installing || last > r.durable() {
 		r.Fail(fmt.Errorf("its log cannot be read: %w", d))
 		return false
 	}

@@ -141,10 +141,12 @@ func (r *Replica) applyCommitted(out *turnOutput) {
 				r.Fail(err)
 				return
 			}
+			r.delivered = e.GetIndex()
 		}
 		out.applied = append(out.applied, r)
 		r.deliver(m.GetResponses(), out)
 	}
+	r.applyAhead(out)
 	r.inflight.refuseLost(r.applied, r.appliedTerm)
 	r.candidate.resumeCampaign()
 }

@@ -101,6 +101,13 @@ type Config struct {
 	// Leases lets the group use read leases when its state machine enables them; see read_lease.go. It may be nil.
 	Leases *ReadLeaseConfig
 
+	// ApplyAhead lets the member apply committed entries while its own disk is stalled; see applyAhead.
+	ApplyAhead bool
+
+	// Electable reports whether a voter could win an election now. A leader with a slow disk asks on each tick before
+	// it transfers leadership. It runs on the owner's goroutine. Nil accepts every voter.
+	Electable func(member uint64) bool
+
 	// Owner is whatever the opener wants to find again through Replica.Owner.
 	Owner any
 }
@@ -165,6 +172,7 @@ type Replica struct {
 	confAt      wal.Position // where the log ended, and the term, when a change made conf the membership
 	applied     uint64
 	appliedTerm uint64
+	delivered   uint64 // the last entry that Raft passed to apply; 0 after opening and after a snapshot
 	term        uint64
 	lead        uint64
 	appends     int           // WAL writes submitted and not finished

@@ -32,7 +32,7 @@ func (r *Replica) installed(m *pb.Message, err error, out *turnOutput) {
 			r.cfg.Name, at.Term, at.Index, want.GetTerm(), want.GetIndex()))
 		return
 	}
-	r.applied, r.appliedTerm = at.Index, at.Term
+	r.applied, r.appliedTerm, r.delivered = at.Index, at.Term, 0
 	r.inflight.refuseSkipped(r.applied)
 	r.setConf(want.GetConfState())
 	r.readLeaseHolder.noteApplied()

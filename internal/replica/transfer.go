@@ -8,12 +8,11 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// A leader applies only the entries that its own disk has fsynced, so a stalled disk blocks the group even if a
-// majority has every entry. The leader then transfers leadership to a member with a faster disk. As a follower, it
-// delays no writes.
+// A leader limits its writes in flight, so a stalled disk blocks the group even if a majority has every entry. The
+// leader then transfers leadership to a member with a faster disk. As a follower, it delays no writes.
 //
-// The evidence for a faster disk is an entry that has committed without the leader's fsync. If all disks are slow, or
-// the majority depends on this one, leadership does not move.
+// The evidence for a faster disk is an entry that has committed without the leader's fsync. Config.Electable confirms
+// that those disks still work. If all disks are slow, or the majority depends on this one, leadership does not move.
 const (
 	// stallTicks is the number of ticks without a completed write after which the disk counts as stalled.
 	stallTicks = 10
@@ -34,16 +33,26 @@ func (c *candidate) considerTransfer() {
 		c.slowTicks = max(0, c.slowTicks-slowBack)
 		return
 	}
-	c.slowTicks++
+	c.slowTicks = min(c.slowTicks+1, 2*slowMax)
 	if c.slowTicks <= slowMax && c.r.shard.diskStalled() < stallTicks || c.r.raft.BasicStatus().LeadTransferee != 0 {
 		return
 	}
-	if to := c.fasterVoters(); len(to) > 0 {
-		// Rotate through the candidates, in case a transfer fails.
-		c.r.Transfer(to[c.transfers%uint64(len(to))])
-		c.transfers++
-		c.slowTicks = 0
+	to := c.fasterVoters()
+	if electable := c.r.cfg.Electable; electable != nil {
+		to = slices.DeleteFunc(to, func(id uint64) bool { return !electable(id) })
 	}
+	c.Yield(to)
+}
+
+// Yield transfers leadership to one of the voters, unless a transfer is in progress. Groups spread over the voters, and
+// repeated calls rotate through them in case a transfer fails. Only the goroutine that owns the replica may call it.
+func (c *candidate) Yield(voters []uint64) {
+	if len(voters) == 0 || c.r.failed != nil || c.r.raft.BasicStatus().LeadTransferee != 0 {
+		return
+	}
+	c.r.Transfer(voters[(uint64(c.r.cfg.Group)+c.transfers)%uint64(len(voters))])
+	c.transfers++
+	c.slowTicks = 0
 }
 
 // committedWithoutUs reports whether a committed entry is not on this leader's disk yet.

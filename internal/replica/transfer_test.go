@@ -161,3 +161,30 @@ func TestLeaderWithSlowDiskHandsOver(t *testing.T) {
 		}
 	}
 }
+
+// The other disks may have stalled since they acknowledged. The leader then stays, and applies what they committed.
+func TestStalledLeaderWaitsForAnElectableVoter(t *testing.T) {
+	b, electable := newSlowBench(t), uint64(0)
+	b.r.cfg.ApplyAhead, b.r.cfg.Electable = true, func(id uint64) bool { return id == electable }
+	committed := b.propose(b.r, "committed")
+	asked := b.ticks(1, 2, 3)
+	minority := b.propose(b.r, "on one disk")
+	if asked = append(asked, b.ticks(2*stallTicks, 3)...); len(asked) > 0 {
+		t.Errorf("asked %v to lead", asked)
+	}
+	if committed.called != 1 || committed.err != nil || minority.called != 0 {
+		t.Errorf("outcomes: %+v with a majority, %+v without", committed, minority)
+	}
+	if err := b.r.cfg.Machine.Checkpoint(); err != nil || b.r.durable() >= b.r.applied {
+		t.Errorf("entry %d may be truncated before Raft has delivered it (%v)", b.r.durable(), err)
+	}
+	electable = 3
+	if asked := b.ticks(2, 3); !slices.Contains(asked, 3) {
+		t.Errorf("asked %v to lead, want 3", asked)
+	}
+	close(b.sync)
+	b.until("applied", func() bool { return minority.called > 0 })
+	if committed.called != 1 {
+		t.Errorf("a command was answered %d times", committed.called)
+	}
+}

@@ -10,9 +10,12 @@ var _ broker.Dismissible = (*conn)(nil)
 
 // Dismiss implements broker.Dismissible.
 func (c *conn) Dismiss(why broker.Dismissal) {
-	if why == broker.DismissSessionEnded {
+	switch why {
+	case broker.DismissSessionEnded:
 		c.end(SessionEnded)
-	} else {
+	case broker.DismissSlow:
+		c.end(ServerSlow)
+	default:
 		c.end(ServerIsolated)
 	}
 }

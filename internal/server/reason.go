@@ -31,6 +31,7 @@ const (
 	InternalError
 	ServerIsolated
 	SessionEnded
+	ServerSlow
 )
 
 var reasonTexts = [...]string{
@@ -58,6 +59,7 @@ var reasonTexts = [...]string{
 	InternalError:                 "Internal Error",
 	ServerIsolated:                "Server Isolated",
 	SessionEnded:                  "Session Ended",
+	ServerSlow:                    "Server Not Keeping Up",
 }
 
 func (r Reason) String() string {

@@ -242,6 +242,26 @@ func (l *Log) Queue(updates []Update, done func(error)) {
 	q.Unlock()
 }
 
+// Sync writes and fsyncs a batch even if nothing else is submitted, to test the disk. done is called as for Submit.
+func (l *Log) Sync(done func(error)) {
+	q := &l.queue
+	q.Lock()
+	err := q.err
+	if err == nil && q.closed {
+		err = ErrClosed
+	}
+	if err == nil {
+		q.ops = append(q.ops, op{})
+		q.subs = append(q.subs, submission{ops: q.base + len(q.ops), done: done})
+	}
+	q.Unlock()
+	if err != nil {
+		done(err)
+		return
+	}
+	l.signal()
+}
+
 // forUpdate returns the group that u is about: a new one if need be, nil if it removes what is not
 // there.
 func (l *Log) forUpdate(u *Update) *group {

@@ -239,7 +239,7 @@ func (n *node) open() {
 	n.lives++
 	cfg := replica.Config{
 		Group: group, ID: n.id, Name: fmt.Sprint("n", n.id), Log: n.log, Machine: n.m, Incarnation: n.id<<32 | n.lives,
-		Logger: slog.New(slog.DiscardHandler), Leases: n.leaseConfig(),
+		Logger: slog.New(slog.DiscardHandler), Leases: n.leaseConfig(), ApplyAhead: true,
 	}
 	if n.logOnly {
 		cfg.Machine, cfg.LogOnly = nil, true

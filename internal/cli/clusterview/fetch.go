@@ -174,7 +174,7 @@ func (v *View) addWarnings(held []reply[monitor.Jsz]) {
 func (v *View) addMeta(held []reply[monitor.Jsz]) {
 	for _, h := range held {
 		m := h.Data.Meta
-		if m == nil || v.Meta != nil && v.Meta.Size > 0 && !leadsMeta(h) {
+		if m == nil || v.Meta != nil && v.Meta.Size > 0 && !leadsMeta(h) && v.brokenLink(m.Leader) == "" {
 			continue
 		}
 		v.Meta = &Meta{Leader: m.Leader, leaderID: m.Peer, Size: m.Size, Quorum: m.Size/2 + 1, Others: allButLeader(m.Replicas, m.Leader, h.Server.Name)}
@@ -185,10 +185,10 @@ func (v *View) addMeta(held []reply[monitor.Jsz]) {
 	if v.Meta == nil {
 		return
 	}
-	if s := v.Server(v.Meta.Leader); s == nil {
+	if v.Server(v.Meta.Leader) == nil && v.brokenLink(v.Meta.Leader) == "" {
 		v.Meta.Leader = "" // The leader is down and its peers have not noticed yet.
 	}
-	v.addUnreachable(v.Meta.Others)
+	v.addUnreachable(append([]*api.PeerInfo{{Name: v.Meta.Leader}}, v.Meta.Others...))
 }
 
 // allButLeader returns a group's members other than its leader. peers is the list that the server named reporter sent.
@@ -225,7 +225,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 			for _, s := range a.Streams {
 				k, c := key{cmp.Or(a.ID, a.Name), s.Name}, s.Cluster
 				leads := c != nil && c.Leader == h.Server.Name && (s.Leading || h.Data.Membership == nil)
-				if c == nil || found[k] != nil && !leads {
+				if c == nil || found[k] != nil && !leads && (found[k].Leader != "" || v.brokenLink(c.Leader) == "") {
 					continue
 				}
 				g := &Group{Account: a.Name, accountID: k.account, Stream: s.Name, Leader: c.Leader, Replicas: 1, Bytes: s.State.Bytes, Members: allButLeader(c.Replicas, c.Leader, h.Server.Name)}

@@ -1,13 +1,18 @@
 package clusterview
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
+	"sync"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/monitor"
 )
 
 // metaVotersMax is the maximum number of voters in the meta group. Any further servers are learners.
@@ -43,6 +48,24 @@ func (g *Group) name() StreamName {
 		n.Bucket = &bucket
 	}
 	return n
+}
+
+// ProbeDisks asks every server in the view for an fsync, because an idle replica looks current even if its disk hangs.
+// OKToStop does not count on the servers that fail. An older release ignores the request for an fsync, but reports a
+// stall that a write has revealed.
+func (c Client) ProbeDisks(ctx context.Context, v *View) {
+	var all sync.WaitGroup
+	for _, s := range v.Servers {
+		if v.System && s.Online {
+			all.Go(func() {
+				const query = `{"js-enabled-only":true,"fsync":true}`
+				replies, err := askServers[monitor.Healthz](c.asker(ctx), "$SYS.REQ.SERVER."+s.id+".HEALTHZ", query, 1)
+				s.stalled = err != nil || len(replies) == 0 || replies[0].Data.Error != "" ||
+					strings.Contains(s.Unhealthy, "has not completed an fsync")
+			})
+		}
+	}
+	all.Wait()
 }
 
 // OKToStop reports whether every replicated group keeps a caught-up quorum without the named server. forGood means that
@@ -121,15 +144,23 @@ func (v *View) quorumWithout(server, leader string, others []*api.PeerInfo, vote
 	if !member {
 		return ""
 	}
-	left, full := 0, 0
-	for name, ok := range current { // order: counted
-		switch {
-		case !ok || name == server:
+	var usable, causes []string
+	full := 0
+	for _, name := range slices.Sorted(maps.Keys(current)) {
+		switch s := v.Server(name); {
+		case name == server:
+		case s != nil && s.stalled:
+			causes = append(causes, "; server "+name+" did not confirm an fsync")
+		case !current[name]:
 		case v.diskFull(name):
 			full++
 		default:
-			left++
+			usable = append(usable, name)
 		}
+	}
+	left := v.connected(usable)
+	if left < len(usable) {
+		causes = append(causes, "; a link between "+strings.Join(usable, ", ")+" is broken")
 	}
 	seats := len(current)
 	need := seats/2 + 1
@@ -146,5 +177,18 @@ func (v *View) quorumWithout(server, leader string, others []*api.PeerInfo, vote
 	if full > 0 {
 		space = " with free disk space"
 	}
-	return fmt.Sprintf("would have %s%s and needs %d", cli.Plural(left, "caught-up replica"), space, need)
+	return fmt.Sprintf("would have %s%s and needs %d%s", cli.Plural(left, "caught-up replica"), space, need, strings.Join(causes, ""))
+}
+
+// connected returns how many of the servers the best connected one among them reaches, including itself.
+func (v *View) connected(servers []string) (most int) {
+	misses := func(from, to string) bool {
+		s := v.Server(from)
+		return s != nil && slices.ContainsFunc(s.Warnings, func(w monitor.HealthWarning) bool { return w.Peer == to })
+	}
+	for _, a := range servers {
+		reached := slices.DeleteFunc(slices.Clone(servers), func(b string) bool { return misses(a, b) || misses(b, a) })
+		most = max(most, len(reached))
+	}
+	return most
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/monitor"
 )
 
 func TestOKToStop(t *testing.T) {
@@ -34,6 +35,9 @@ func TestOKToStop(t *testing.T) {
 		"another is full":          {func(v *View) { v.Server("n3").DiskFull = true }, "n2", false, false, "1 caught-up replica with free disk space"},
 		"the leader is full":       {func(v *View) { v.Server("n1").DiskFull = true }, "n2", false, false, "bucket b"},
 		"itself is full":           {func(v *View) { v.Server("n2").DiskFull = true }, "n2", false, true, "[] []"},
+		"the leader hangs":         {func(v *View) { v.Server("n1").stalled = true }, "n2", false, false, "n1 did not confirm an fsync"},
+		"itself hangs":             {func(v *View) { v.Server("n2").stalled = true }, "n2", false, true, "[] []"},
+		"the others are cut":       {func(v *View) { v.Server("n1").Warnings = []monitor.HealthWarning{{Peer: "n3"}} }, "n2", false, false, "a link between n1, n3"},
 		"two replicas":             {func(v *View) { v.Groups[0].Replicas = 2; bucket(current("n2"))(v) }, "n2", false, false, "bucket b"},
 		"no leader":                {func(v *View) { v.Groups[0].Leader = "" }, "n2", false, false, "bucket b has no leader"},
 		"no meta leader":           {func(v *View) { v.Meta.Leader = "" }, "n2", false, false, "the meta group has no leader"},

@@ -70,6 +70,9 @@ func (v *View) Problems(want Expectations) []Problem {
 			add(Warning, "several servers are named %s, and only one can be a member: check /healthz on each before you stop one, because buckets may need both", s.Name)
 		}
 		switch {
+		case !s.Online && v.brokenLink(s.Name) != "":
+			add(Warning, "%s", v.brokenLink(s.Name))
+			continue
 		case !s.Online && offline[s.Name] > 0:
 			add(Warning, "server %s is unreachable (%s offline)%s", s.Name, cli.Plural(offline[s.Name], "replica"), v.connectionError(s.Name))
 			continue
@@ -124,6 +127,18 @@ func (v *View) Problems(want Expectations) []Problem {
 		}
 	}
 	return all
+}
+
+// brokenLink describes a broken link to a server that is known to be running, or returns "".
+func (v *View) brokenLink(name string) string {
+	for _, s := range v.Servers {
+		for _, w := range s.Warnings {
+			if w.Peer == name && w.Via != "" {
+				return fmt.Sprintf("the link between servers %s and %s is broken, although %s reaches both: %s", s.Name, name, w.Via, w.Warning)
+			}
+		}
+	}
+	return ""
 }
 
 // connectionError returns the last error of another server's attempts to connect to a server, as a suffix for a problem.

@@ -69,6 +69,7 @@ type Server struct {
 	health         *monitor.Healthz   // nil if it did not answer the request for its health
 	users          string             // see config.Config.UsersDigest; "" before version 0.6
 	unjoined       bool               // it has no data of any cluster
+	stalled        bool               // it did not confirm an fsync; see Client.ProbeDisks
 	streamsUnknown bool               // it did not answer the request for its streams
 }
 

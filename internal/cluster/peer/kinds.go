@@ -29,6 +29,7 @@ const (
 	KindRepair   Kind = 24 // a query from a replica under repair, or its answer
 	KindStanding Kind = 26 // log position reports, see package consistency
 	KindProgress Kind = 27 // the sender's log progress and its connected peers
+	KindVitals   Kind = 28 // a ping with a progress report, a request for an fsync, or the answer to either
 	KindRoutes   Kind = 40 // the addresses of the servers that the sender is connected to
 	KindDiskFull Kind = 41 // the sender's disk is full; no payload
 )

@@ -4,19 +4,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
-
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // PeerError describes why this server has no working connection to another member.
 type PeerError struct {
+	ID      uint64
 	Server  string
 	Address string
 	Cause   string // the last connection error; "" if there has been none yet
-
-	id    uint64
-	since time.Time // zero if unknown
 }
 
 func (e PeerError) Error() string {
@@ -44,12 +39,12 @@ func (p *Peers) PeerErrors() (all []PeerError) {
 		if p.Connected(s.ID) {
 			continue
 		}
-		e := PeerError{Server: s.Name, Address: s.Route, id: s.ID}
+		e := PeerError{Server: s.Name, Address: s.Route, ID: s.ID}
 		if a, ok := greeted[s.ID]; ok {
 			e.Address = a.address
 		}
 		if f := failures[e.Address]; !p.Reachable(s.ID) {
-			e.Cause, e.since = f.Cause, f.Since
+			e.Cause = f.Cause
 		} else if inbound != "" {
 			e.Cause = "it has not connected back to this server, and a recent TLS handshake failed: " + inbound
 		} else {
@@ -94,52 +89,6 @@ func (p *Peers) ReachesMajority() bool {
 		}
 	}
 	return 2*n > len(members)
-}
-
-// PartitionAfter is how long a server must be unreachable from here, while a peer is connected to it, before that counts
-// as a partition. It covers the time that the peer needs to notice a dead server.
-const PartitionAfter = 10 * time.Second
-
-// partitionedFrom returns the members that this server has been unable to reach for PartitionAfter, although a peer is
-// connected to them.
-func (p *Peers) partitionedFrom() map[uint64]PeerError {
-	all := make(map[uint64]PeerError)
-	_, reported := p.addresses.known()
-	for _, e := range p.PeerErrors() {
-		for from, routes := range reported { // order: any peer will do
-			if routes[e.id] != "" && p.Reachable(from) && !e.since.IsZero() && time.Since(e.since) > PartitionAfter {
-				all[e.id] = e
-			}
-		}
-	}
-	return all
-}
-
-// CheckPartition returns an error if all replicas of some stream are on servers that peers can reach but this server
-// cannot.
-func (p *Peers) CheckPartition() error {
-	cut := p.partitionedFrom()
-	if len(cut) == 0 {
-		return nil
-	}
-	for _, a := range p.host.Meta().Streams("") {
-		if err := cutOff(a, cut); err != nil {
-			return fmt.Errorf("this server cannot reach streams that other servers can: %w", err)
-		}
-	}
-	return nil
-}
-
-// cutOff returns an error if all servers of a stream are in cut, and nil otherwise.
-func cutOff(a *meta.Stream, cut map[uint64]PeerError) (err error) {
-	for _, r := range a.Members() {
-		e, ok := cut[r.Server]
-		if !ok {
-			return nil
-		}
-		err = e
-	}
-	return err
 }
 
 // CheckGateway is the readiness check (see Cluster.Serving) of a server without JetStream, which needs a connection to

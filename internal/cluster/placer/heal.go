@@ -59,7 +59,7 @@ func (h *healer) holdsSlot(s *meta.Stream, up func(server uint64) bool, seen map
 	return now.Sub(began) < moveSlotFor && canMove(s, up) && !slices.ContainsFunc(s.Plan.Add, waits)
 }
 
-// heal moves replicas off servers that were removed, or have been out of reach for too long, where this
+// heal moves replicas off servers that were removed, or have been unreachable or not keeping up for too long, where this
 // server leads the meta group. A stream whose other servers all have a replica already keeps its place
 // for the next server that joins.
 func (pl *Placer) heal(now time.Time) {
@@ -68,7 +68,7 @@ func (pl *Placer) heal(now time.Time) {
 		return
 	}
 	m := pl.host.Meta()
-	gone := pl.healer.gone(unevacuated(m, pl.peers.IsUp), pl.peers.IsUp, pl.opts.ReplaceAfter, now)
+	gone := pl.healer.gone(unevacuated(m, pl.opts.KeepsUp), pl.opts.KeepsUp, pl.opts.ReplaceAfter, now)
 	away := func(id uint64) bool {
 		server := m.Server(id)
 		return server != nil && server.Removed || gone[id]
@@ -86,13 +86,13 @@ func (pl *Placer) heal(now time.Time) {
 		case s.Plan != nil && !pl.peers.Understands(meta.FormatRefound) && m.Stranded(s, 0, pl.peers.IsUp) != nil:
 			// With one more replica to remove, too few would be left whose reports make it begin anew; see checkByCount.
 		case s.Plan != nil:
-			if pl.healer.holdsSlot(s, pl.peers.IsUp, moves, now) {
+			if pl.healer.holdsSlot(s, pl.opts.KeepsUp, moves, now) {
 				moving++
 			}
 			if member := neverComes(s, away); member != 0 && pl.peers.AgreeOnMeta() {
 				pl.redirect(s, member)
 			}
-		case s.Config.Storage != api.MemoryStorage && !canMove(s, pl.peers.IsUp): // A memory stream needs the plan in order to restart empty.
+		case s.Config.Storage != api.MemoryStorage && !canMove(s, pl.opts.KeepsUp): // A memory stream needs the plan in order to restart empty.
 		case ReplicaToMove(m, s, gone) != 0 || Missing(s) > 0:
 			due = append(due, s)
 		}
@@ -160,7 +160,7 @@ func (pl *Placer) redirect(s *meta.Stream, member uint64) {
 // mayStay finds a replica that the plan removes from a server which suits the stream, if there is one.
 func (pl *Placer) mayStay(s *meta.Stream) meta.Replica {
 	for _, server := range pl.host.Meta().Servers() {
-		suits := pl.peers.IsUp(server.ID) && pl.Rules(&s.Config).Matches(server.Tags) // !jetstream only bars new replicas.
+		suits := pl.opts.KeepsUp(server.ID) && pl.Rules(&s.Config).Matches(server.Tags) // !jetstream only bars new replicas.
 		if r, ok := s.On(server.ID); ok && suits && slices.Contains(s.Plan.Remove, r.ID) {
 			return r
 		}

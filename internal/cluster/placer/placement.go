@@ -26,7 +26,7 @@ func (pl *Placer) describe(ids ...uint64) []placement.Server {
 	all := make([]placement.Server, len(ids))
 	for i, id := range ids {
 		if s := pl.host.Meta().Server(id); s != nil {
-			all[i] = placement.Server{Tags: s.Tags, Online: !s.Removed && pl.peers.IsUp(id)}
+			all[i] = placement.Server{Tags: s.Tags, Online: !s.Removed && pl.opts.KeepsUp(id)}
 		}
 	}
 	return all
@@ -87,9 +87,9 @@ func (pl *Placer) eligible(cfg *api.StreamConfig, not []uint64) (fit []uint64) {
 	return fit
 }
 
-// candidates is eligible without the servers that are offline.
+// candidates is eligible without the servers that are offline or not keeping up.
 func (pl *Placer) candidates(cfg *api.StreamConfig, not []uint64) []uint64 {
-	return slices.DeleteFunc(pl.eligible(cfg, not), func(id uint64) bool { return !pl.peers.IsUp(id) })
+	return slices.DeleteFunc(pl.eligible(cfg, not), func(id uint64) bool { return !pl.opts.KeepsUp(id) })
 }
 
 // Elsewhere reports whether the placement names another cluster.

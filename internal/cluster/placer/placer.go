@@ -30,7 +30,7 @@ type Stream interface {
 	Status() replica.Status
 	// LeaderSince returns when the leader last changed.
 	LeaderSince() time.Time
-	// CanLead reports whether a member has the stream's state, and not only its log.
+	// CanLead reports whether a member has the stream's state, and not only its log, and its server is fit to lead.
 	CanLead(member uint64) bool
 	// Converge makes one step of the change towards a set of voters, and reports whether the group has reached it
 	// durably.
@@ -46,6 +46,7 @@ type Options struct {
 	ReplaceAfter time.Duration            // how long a server may be unreachable before its replicas move; 0 means forever
 	BalanceAfter time.Duration            // 0 selects the default, balanceAfter
 	DiskFull     func(server uint64) bool // reports whether a peer has no space for writes
+	KeepsUp      func(server uint64) bool // reports whether a server is connected, and neither stalled nor sidelined
 }
 
 // Placer chooses the servers of replicas and their leaders, and changes the membership of Raft groups to match.

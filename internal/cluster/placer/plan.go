@@ -94,7 +94,8 @@ func (pl *Placer) stepTowards(s Stream, p *planProgress, a *meta.Stream) {
 		s.Converge(voters)
 		return
 	}
-	if a.Plan.Absent && areBack(&st, a.Plan) {
+	lags := func(member uint64) bool { return !pl.opts.KeepsUp(a.ServerOf(member)) }
+	if a.Plan.Absent && areBack(&st, a.Plan) && !slices.ContainsFunc(a.Plan.Remove, lags) {
 		pl.reportPlan(p, meta.KindCancelPlan, &meta.CancelPlan{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Plan.Epoch})
 		return
 	}

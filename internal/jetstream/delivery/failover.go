@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/sys/loop"
@@ -61,6 +62,7 @@ type failover struct {
 // file in the data directory.
 type Cluster interface {
 	Stream(account, name string) *cluster.Stream
+	Progress() progress.Server
 
 	ServerID() uint64
 	PeerIDs() []uint64
@@ -456,7 +458,7 @@ func (f *failover) responsible(set *Set, w *remoteWatcher, client string, now ti
 	if subj, _ := broker.SplitAddress(client); !set.account.Far(subj) {
 		// The client is connected to this server. A follower recreates the watcher only once all servers are upgraded,
 		// because a leader with an older version would create a duplicate.
-		return leads || set.group.Leader() != 0 && f.svc.opts.Understands(meta.FormatChangeLog)
+		return leads || set.group.Progress() == progress.Current && f.svc.opts.Understands(meta.FormatChangeLog)
 	}
 	if !leads {
 		return false

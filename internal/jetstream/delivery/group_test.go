@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage/memory"
@@ -101,16 +102,16 @@ func (g *group) apply(commands ...[]byte) {
 
 func (g *group) put(key string) { g.apply(stream.AppendPublish(nil, "$KV.b."+key, nil, []byte("v"))) }
 
-func (g *group) Account() string           { return g.account.Name() }
-func (g *group) Name() string              { return g.initial.Name }
-func (g *group) Config() *api.StreamConfig { return cmp.Or(g.machine.Config(), &g.initial) }
-func (g *group) Machine() *stream.Stream   { return g.machine }
-func (g *group) Gone() bool                { return false }
-func (g *group) Servers() []uint64         { return []uint64{1} }
-func (g *group) Leader() uint64            { return 1 }
-func (g *group) IsLeader() bool            { return true }
-func (g *group) ReachesLeader() bool       { return true }
-func (g *group) Term() uint64              { return 1 }
+func (g *group) Account() string            { return g.account.Name() }
+func (g *group) Name() string               { return g.initial.Name }
+func (g *group) Config() *api.StreamConfig  { return cmp.Or(g.machine.Config(), &g.initial) }
+func (g *group) Machine() *stream.Stream    { return g.machine }
+func (g *group) Gone() bool                 { return false }
+func (g *group) Servers() []uint64          { return []uint64{1} }
+func (g *group) Leader() uint64             { return 1 }
+func (g *group) IsLeader() bool             { return true }
+func (g *group) Progress() progress.Replica { return progress.Current }
+func (g *group) Term() uint64               { return 1 }
 func (g *group) ReadIndex(done func(error)) {
 	done(nil) // A proposal is answered only after it is applied.
 }

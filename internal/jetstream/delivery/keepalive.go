@@ -22,10 +22,14 @@ const (
 func (f *failover) keepAliveLoop() {
 	ticker := time.NewTicker(keepAliveEvery)
 	defer ticker.Stop()
+	handOver := time.NewTicker(handOverEvery)
+	defer handOver.Stop()
 	for {
 		select {
 		case <-f.done:
 			return
+		case <-handOver.C:
+			f.handOver()
 		case <-ticker.C:
 			panics.Run(f.svc.opts.Logger, "keeping watchers alive", func() {
 				for k := range f.watchedStreams() { // order: each is independent
@@ -57,7 +61,7 @@ func (f *failover) watchedStreams() map[streamKey]bool {
 func (f *failover) keepStreamAlive(k streamKey) {
 	cs := f.cluster.Stream(k.account, k.stream)
 	set := f.svc.Of(cs)
-	if set == nil || cs.ReachesLeader() {
+	if set == nil || cs.Progress().HasLeader() {
 		return
 	}
 	for _, c := range set.List() {

@@ -21,6 +21,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
@@ -63,7 +64,7 @@ type Group interface {
 	Servers() []uint64
 	Leader() uint64
 	IsLeader() bool
-	ReachesLeader() bool
+	Progress() progress.Replica
 	Term() uint64
 
 	Propose(command []byte, w cluster.Waiter)

@@ -62,7 +62,7 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 // watched implements consumer.Watched.
 type watched struct{ Group }
 
-func (w watched) Current() bool      { return w.Config().StaleReads() || w.ReachesLeader() }
+func (w watched) Current() bool      { return w.Config().StaleReads() || w.Progress().UpToDate() }
 func (w watched) StrictResume() bool { return w.Config().StrictResume() }
 
 // doubtDeliveries is called when the client may have missed messages. The consumer reacts after a delay, so that a

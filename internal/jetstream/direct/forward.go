@@ -169,7 +169,7 @@ func (d *Handler) orForward(fn func(*broker.Msg, func())) func(*broker.Msg) {
 		case f != nil && d.opts.CutOff != nil && !d.mayBeStale(m) && d.opts.CutOff(m, cs):
 			d.refuse(m, nil)
 		case cs.Readable(), f == nil && cs.Machine() != nil:
-			if f == nil || !cs.Lags() || d.mayBeStale(m) || !f.forward(cs, m, attempt{begun: time.Now()}) {
+			if f == nil || !cs.PrefersLeader() || d.mayBeStale(m) || !f.forward(cs, m, attempt{begun: time.Now()}) {
 				fn(m, nil)
 			}
 		case f == nil || !f.forward(cs, m, attempt{begun: time.Now()}):

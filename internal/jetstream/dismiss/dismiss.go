@@ -4,8 +4,9 @@
 //
 // A connection is closed when:
 //
-//   - this server is cut off from the majority, and cannot serve one of the client's watches, sessions or requests
-//     (see outage.go and requests.go);
+//   - this server is cut off from the majority or from a leader, and cannot serve one of the client's watches, sessions
+//     or requests (see outage.go and requests.go);
+//   - this server is not keeping up, and a majority is (see drain.go);
 //   - the client's session has ended;
 //   - the client wrote an ephemeral key while the bucket had no leader, and has no session once the leader is back.
 //
@@ -26,6 +27,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
@@ -42,7 +44,8 @@ const (
 
 // Cluster reports which servers and streams this server can reach. See cluster.Cluster.
 type Cluster interface {
-	Isolated() bool
+	Progress() progress.Server
+	MetaProgress() progress.Replica
 	MessagesOnly() bool
 	Stream(account, name string) *cluster.Stream
 	Streams() []*cluster.Stream
@@ -81,7 +84,8 @@ type Options struct {
 type Service struct {
 	opts Options
 
-	outage atomic.Pointer[outage] // nil unless this server is isolated
+	outage atomic.Pointer[outage] // nil unless this server cannot serve what others may
+	drain  atomic.Pointer[drain]  // nil unless this server is sidelined
 	epoch  time.Time
 	clock  atomic.Int64 // the time of the last check, since epoch; cheaper to read than the system's
 
@@ -151,7 +155,7 @@ func (s *Service) Watching(c *broker.Client, cs *cluster.Stream, address string)
 // Registering is called for each write of an ephemeral key. It records writes to a bucket without a leader, because a
 // client that writes its keys only after connecting needs another reconnect if the write is lost. s and c may be nil.
 func (s *Service) Registering(c *broker.Client, cs *cluster.Stream) {
-	if !cs.ReachesLeader() {
+	if !cs.Progress().HasLeader() {
 		s.record(c, func(r *reliance) { r.registering[bucketOf(cs)] = time.Now() })
 	} else if s != nil {
 		s.mu.Lock()
@@ -192,7 +196,9 @@ func (s *Service) run() {
 func (s *Service) check(now time.Time) {
 	s.clock.Store(int64(now.Sub(s.epoch)))
 	s.announceEnded(now)
-	o := s.trackOutage(now)
+	p := s.opts.Cluster.Progress()
+	s.drainClients(p.Sidelined, now)
+	o := s.trackOutage(p, now)
 	due, unregistered := s.review(o, now)
 	for _, conn := range unregistered {
 		conn.Dismiss(broker.DismissSessionEnded)
@@ -216,8 +222,10 @@ func (s *Service) check(now time.Time) {
 			closed++
 		}
 	}
-	if closed > 0 {
+	if closed > 0 && o.isolated {
 		s.opts.Logger.Warn("Disconnected clients, because this server reaches no majority", "clients", closed)
+	} else if closed > 0 {
+		s.opts.Logger.Warn("Disconnected clients, because only other servers can serve them", "clients", closed)
 	}
 }
 
@@ -252,7 +260,7 @@ func (s *Service) review(o *outage, now time.Time) (due map[*broker.Client]bool,
 func (s *Service) unregistered(r *reliance, now time.Time) (missing bool) {
 	for b, at := range r.registering { // order: any will do
 		switch cs := s.opts.Cluster.Stream(b.account, b.stream); {
-		case cs != nil && !cs.ReachesLeader():
+		case cs != nil && !cs.Progress().HasLeader():
 			r.registering[b] = now
 		case now.Sub(at) >= grace:
 			delete(r.registering, b)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 )
 
 const (
@@ -19,10 +21,11 @@ const (
 	stayDivisor = 4
 )
 
-// outage describes this server's loss of the majority. It is immutable.
+// outage describes what this server cannot serve although other servers may. It is immutable.
 type outage struct {
 	began      time.Time
-	leaderless map[bucket]time.Time // since when this server has not reached each stream's leader
+	leaderless map[bucket]time.Time // since when this server has not reached each group's leader
+	isolated   bool                 // the server reaches no majority
 	total      bool                 // the server has no JetStream, so every stream is affected
 }
 
@@ -32,7 +35,7 @@ func (o *outage) since(b bucket) time.Time {
 	switch {
 	case o == nil:
 		return time.Time{}
-	case o.total, b == bucket{}:
+	case o.total:
 		return o.began
 	}
 	return o.leaderless[b]
@@ -50,50 +53,73 @@ func (o *outage) closeAt(opened time.Time) time.Time {
 }
 
 // trackOutage updates s.outage and returns it.
-func (s *Service) trackOutage(now time.Time) *outage {
-	isolated, before := s.opts.Cluster.Isolated(), s.outage.Load()
-	s.joined = s.joined || !isolated
+func (s *Service) trackOutage(p progress.Server, now time.Time) *outage {
+	before := s.outage.Load()
+	wasIsolated := before != nil && before.isolated
+	s.joined = s.joined || !p.Isolated
 	if s.opts.Cluster.MessagesOnly() && !s.joined {
 		return nil // The cluster may have no server with JetStream, and then there is no majority to lose.
 	}
-	var o *outage
-	if isolated {
-		o = s.survey(before, now)
-	}
+	o := s.survey(p, before, now)
 	s.outage.Store(o)
-	if isolated != (before != nil) {
+	if (o != nil) != (before != nil) {
 		var observer broker.RequestObserver
-		if isolated {
+		if o != nil {
 			observer = s.routed
 		}
 		s.opts.Broker.ObserveRequests(observer)
-		if s.opts.Isolated != nil {
-			s.opts.Isolated(isolated)
-		}
+	}
+	if p.Isolated != wasIsolated && s.opts.Isolated != nil {
+		s.opts.Isolated(p.Isolated)
 	}
 	return o
 }
 
-// survey returns the current state of an outage. before is its previous state, or nil.
-func (s *Service) survey(before *outage, now time.Time) *outage {
-	since := func(b bucket) time.Time {
-		if t := before.since(b); !t.IsZero() {
-			return t
-		}
-		if before != nil && now.Sub(before.began) < grace {
-			return before.began // The leader was in this server's minority, and has only now stepped down.
-		}
-		return now
+// survey returns the current outage, or nil. before is its previous state, or nil.
+func (s *Service) survey(p progress.Server, before *outage, now time.Time) *outage {
+	if p == (progress.Server{}) {
+		return nil
 	}
-	o := &outage{began: since(bucket{}), leaderless: make(map[bucket]time.Time), total: s.opts.Cluster.MessagesOnly()}
+	o := &outage{began: now, leaderless: make(map[bucket]time.Time), isolated: p.Isolated, total: s.opts.Cluster.MessagesOnly()}
+	if before != nil {
+		o.began = before.began
+	}
+	add := func(b bucket) {
+		switch since := before.since(b); {
+		case !since.IsZero():
+			o.leaderless[b] = since
+		case p.Isolated && now.Sub(o.began) < grace:
+			o.leaderless[b] = o.began // The leader was in this server's minority, and has only now stepped down.
+		case p.Sidelined && b == bucket{}:
+			o.leaderless[b] = now.Add(-grace) // The fault has lasted already, and no election will end it.
+		default:
+			o.leaderless[b] = now
+		}
+	}
+	if s.unservable(p, nil) {
+		add(bucket{})
+	}
 	if !o.total {
 		for _, cs := range s.opts.Cluster.Streams() {
-			if !cs.ReachesLeader() {
-				o.leaderless[bucketOf(cs)] = since(bucketOf(cs))
+			if s.unservable(p, cs) {
+				add(bucketOf(cs))
 			}
 		}
 	}
+	if len(o.leaderless) == 0 {
+		return nil
+	}
 	return o
+}
+
+// unservable reports whether this server cannot serve a stream for a reason that other servers may not share. cs is nil
+// for the meta group, whose changes a server must store before it can answer.
+func (s *Service) unservable(p progress.Server, cs *cluster.Stream) bool {
+	if cs == nil {
+		return p.Isolated || p.Sidelined && p.Fault.Halts() || s.opts.Cluster.MetaProgress() == progress.Stranded
+	}
+	r := cs.Progress()
+	return r == progress.Stranded || r == progress.Leaderless && (p.Isolated || p.Sidelined)
 }
 
 // stranded holds the watches and sessions that an outage has interrupted. They are remembered apart from their

@@ -77,6 +77,9 @@ func (s *Service) Refuses(m *broker.Msg, cs *cluster.Stream) bool {
 	if s == nil || m.Client == nil || m.Reply == "" {
 		return false
 	}
+	if d := s.drain.Load(); d != nil {
+		s.noteRequester(d, m, cs)
+	}
 	o := s.outage.Load()
 	if o == nil {
 		m.Client.NoteRequest(s.clock.Load())
@@ -93,7 +96,7 @@ func (s *Service) Refuses(m *broker.Msg, cs *cluster.Stream) bool {
 		}
 		return false
 	}
-	if m.Client.Dismissible() == nil || !s.opts.Cluster.Isolated() { // The outage may have ended since the last check.
+	if m.Client.Dismissible() == nil || !s.unservable(s.opts.Cluster.Progress(), cs) { // The outage may have ended since the last check.
 		return false
 	}
 	k := kindOf(m.Client, m.Subject, m.Data)
@@ -142,5 +145,8 @@ func (s *Service) urgent(o *outage, c *broker.Client, now time.Time) bool {
 	return s.due[c] || r != nil && len(r.sessions) > 0 && now.Sub(o.began) >= 2*checkEvery
 }
 
-// Isolated reports whether this server reached no majority at the last check. s may be nil.
-func (s *Service) Isolated() bool { return s != nil && s.outage.Load() != nil }
+// InOutage reports whether other servers may serve requests that this one cannot. s may be nil.
+func (s *Service) InOutage() bool { return s != nil && s.outage.Load() != nil }
+
+// Troubled reports whether Refuses needs to know the stream of a request. s may be nil.
+func (s *Service) Troubled() bool { return s.InOutage() || s != nil && s.drain.Load() != nil }
