@@ -27,6 +27,7 @@ var actors = map[string]func(*actor){
 	"links":      (*actor).spoilLink,
 	"syncs":      (*actor).failSync,
 	"slowness":   (*actor).slow,
+	"hangs":      (*actor).hang,
 	"blackouts":  (*actor).blackout,
 	"clocks":     (*actor).setClock,
 	"excursions": (*actor).excursion,

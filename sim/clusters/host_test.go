@@ -34,6 +34,8 @@ type host struct {
 	disk *simfs.FS     // of whoever has that
 	ends sync.WaitGroup
 
+	hooks atomic.Int64 // counts the changes of the disk's hook
+
 	mu   sync.Mutex
 	life *life // nil: no server runs
 }
@@ -43,6 +45,7 @@ type life struct {
 	host  *host
 	port  *simnet.Port
 	inbox string // begins the subjects of answers to clients here
+	ctx   context.Context
 	stop  context.CancelFunc
 	ended chan struct{}
 
@@ -118,7 +121,7 @@ func (h *host) begin() {
 	ctx, stop := context.WithCancel(context.Background())
 	l := &life{
 		host: h, port: h.w.wire.Plug(h.address), inbox: fmt.Sprintf("_INBOX.%s-%d.", h.name, h.w.lives.Add(1)),
-		stop: stop, ended: make(chan struct{}), waiting: map[string]func(*broker.Msg){},
+		ctx: ctx, stop: stop, ended: make(chan struct{}), waiting: map[string]func(*broker.Msg){},
 	}
 	h.mu.Lock()
 	h.life = l
@@ -230,6 +233,7 @@ func (h *host) bury(l *life) {
 func (h *host) hook(f func(simfs.Op) error) {
 	<-h.turn
 	defer h.free()
+	h.hooks.Add(1)
 	h.disk.SetHook(f)
 }
 

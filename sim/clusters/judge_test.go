@@ -29,6 +29,9 @@ func (w *world) judge() {
 			}
 		}
 	}
+	if w.endures() && w.within(healTime, "all replicas are there before the gray fault", w.equal) {
+		w.endure(w.randomOf("gray").Uint64())
+	}
 	time.Sleep(expiryTime)
 	for _, b := range w.buckets {
 		if b.excused.Load() {
