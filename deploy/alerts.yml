@@ -30,6 +30,20 @@ groups:
         annotations:
           summary: "cleat server {{ $labels.instance }} fails its health check"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatunhealthy
+      - alert: CleatServerImpaired
+        expr: cleat_server_impaired == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "cleat server {{ $labels.instance }} is not keeping up"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatserverimpaired
+      - alert: CleatLinkBroken
+        expr: cleat_server_link_broken == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "cleat server {{ $labels.instance }} cannot reach a running peer"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatlinkbroken
       - alert: CleatReplicaStopped
         expr: raft_groups_stopped > 0
         labels: { severity: critical }

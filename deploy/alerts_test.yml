@@ -30,6 +30,18 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="CleatServerDown"}', value: 1 }
+  - name: a slow server with a broken link
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",instance="a"}', values: '1x40' }
+      - { series: 'cleat_server_impaired{instance="a"}', values: '0 1x40' }
+      - { series: 'cleat_server_link_broken{instance="a"}', values: '0 1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatLinkBroken"}', value: 1 }
+          - { labels: '{alertname="CleatServerImpaired"}', value: 1 }
   - name: all servers are down
     interval: 30s
     input_series:

@@ -126,9 +126,10 @@ func TestStillDiskAsksAllInTurn(t *testing.T) {
 // A leader without which nothing would be committed keeps the lead, however slow its disk is.
 func TestLeaderThatIsNeededStays(t *testing.T) {
 	b := newSlowBench(t)
-	b.propose(b.r, "x")
-	if asked := b.ticks(10*stallTicks, 2); len(asked) > 0 {
-		t.Errorf("asked %v to take the lead with one disk of three that works", asked)
+	b.r.cfg.ApplyAhead = true
+	o := b.propose(b.r, "x")
+	if asked := b.ticks(10*stallTicks, 2); len(asked) > 0 || o.called > 0 && o.err == nil {
+		t.Errorf("with one working disk of three: asked %v to lead, outcome %+v", asked, o)
 	}
 }
 
@@ -167,13 +168,11 @@ func TestStalledLeaderWaitsForAnElectableVoter(t *testing.T) {
 	b, electable := newSlowBench(t), uint64(0)
 	b.r.cfg.ApplyAhead, b.r.cfg.Electable = true, func(id uint64) bool { return id == electable }
 	committed := b.propose(b.r, "committed")
-	asked := b.ticks(1, 2, 3)
-	minority := b.propose(b.r, "on one disk")
-	if asked = append(asked, b.ticks(2*stallTicks, 3)...); len(asked) > 0 {
+	if asked := b.ticks(2*stallTicks, 2, 3); len(asked) > 0 {
 		t.Errorf("asked %v to lead", asked)
 	}
-	if committed.called != 1 || committed.err != nil || minority.called != 0 {
-		t.Errorf("outcomes: %+v with a majority, %+v without", committed, minority)
+	if committed.called != 1 || committed.err != nil {
+		t.Errorf("outcome: %+v", committed)
 	}
 	if err := b.r.cfg.Machine.Checkpoint(); err != nil || b.r.durable() >= b.r.applied {
 		t.Errorf("entry %d may be truncated before Raft has delivered it (%v)", b.r.durable(), err)
@@ -183,7 +182,7 @@ func TestStalledLeaderWaitsForAnElectableVoter(t *testing.T) {
 		t.Errorf("asked %v to lead, want 3", asked)
 	}
 	close(b.sync)
-	b.until("applied", func() bool { return minority.called > 0 })
+	b.until("delivered", func() bool { return b.r.delivered == b.r.applied })
 	if committed.called != 1 {
 		t.Errorf("a command was answered %d times", committed.called)
 	}
