@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -168,7 +169,11 @@ func (r *release) adopt(p platform, program string) error {
 func compile(source string) error {
 	for _, p := range platforms {
 		fmt.Println("compile", p)
-		if err := p.build(source, "-ldflags", "-s -w", "-o", os.DevNull); err != nil {
+		flags := []string{"-ldflags", "-s -w", "-o", os.DevNull}
+		if p != (platform{runtime.GOOS, runtime.GOARCH}) { // Nothing reuses these packages, so do not optimize them.
+			flags = append(flags, "-gcflags", "all=-N -l -dwarf=false")
+		}
+		if err := p.build(source, flags...); err != nil {
 			return err
 		}
 	}
