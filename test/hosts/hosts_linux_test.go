@@ -57,6 +57,9 @@ func TestFaults(t *testing.T) {
 	s.run("ws", `sed -i 's/^jetstream {/& key: $CLEAT_KEY,/' prod/*/cleat.conf; cleat init prod --rotate-password admin; prod/apply.sh`)
 	s.await("n3", "journalctl --unit cleat | grep 'All files are encrypted'")
 
+	s.refused("sed -i s/--keep/--kept/ prod/backup.env; cleat init prod; prod/apply.sh", "the backup cannot start")
+	s.run("ws", "sed -i s/--kept/--keep/ prod/backup.env; cleat init prod")
+
 	// sudo can ask for a password only in a terminal.
 	s.run("n1", "echo ops:secret | chpasswd; sed -i s/NOPASSWD:// /etc/sudoers.d/ops")
 	s.refused("prod/apply.sh", "run this script in a terminal")

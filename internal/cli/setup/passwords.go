@@ -19,13 +19,13 @@ import (
 // hashPrefix and a user's name form the variable in hashes.conf that holds the hash of passwords/USER.
 const hashPrefix = "HASH_"
 
-// hashed returns the users whose hash variables the file refers to.
+// hashed returns the users whose hash variables the file refers to. Other variables are the operator's.
 func (r *roster) hashed() (users []string) {
 	all := outline(r.text)
 	for _, f := range all {
 		user, ok := strings.CutPrefix(f.text, "$"+hashPrefix)
 		own := func(other *field) bool { return other.key == hashPrefix+user }
-		if ok && userPattern.MatchString(user) && !slices.Contains(users, user) && !slices.ContainsFunc(all, own) {
+		if ok && userPattern.MatchString(user) && !slices.Contains(users, user) && !slices.ContainsFunc(all, own) && entryOf(all, user) != nil {
 			users = append(users, user)
 		}
 	}
@@ -58,7 +58,7 @@ func (g *generator) logins(r *roster, rotate []string, unmerged string) error {
 		r.text = f.replace(r.text, "$"+hashPrefix+user)
 		g.set(path.Join(passwordsDir, user), secret, newPassword())
 	}
-	users := slices.AppendSeq(r.hashed(), maps.Keys(g.state.Hashes))
+	users := slices.AppendSeq(append(r.hashed(), builtinUsers...), maps.Keys(g.state.Hashes))
 	slices.Sort(users)
 	for _, user := range slices.Compact(users) {
 		before := g.state.Hashes[user]
@@ -87,11 +87,12 @@ func (g *generator) logins(r *roster, rotate []string, unmerged string) error {
 
 	// The server rejects a variable that nothing refers to.
 	hashes := []byte("# The hashes of the files in passwords/. \"cleat init\" writes this file; do not edit it.\n")
-	for _, user := range r.hashed() {
+	hashed := r.hashed()
+	for _, user := range hashed {
 		hashes = fmt.Appendf(hashes, "%s%s: %q\n", hashPrefix, user, g.state.Hashes[user])
 	}
 	g.derive(hashesFile, secret, hashes)
-	if len(r.hashed()) > 0 && !includes(outline(r.text), hashesFile) {
+	if len(hashed) > 0 && !includes(outline(r.text), hashesFile) {
 		r.text = "include " + hashesFile + "\n" + strings.TrimPrefix(r.text, "\ufeff")
 	}
 	return nil

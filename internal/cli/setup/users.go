@@ -21,8 +21,10 @@ var userPattern = regexp.MustCompile(`^[A-Za-z][\w-]{0,63}$`)
 type roster struct{ text string }
 
 // entry returns a user's block, or nil.
-func (r *roster) entry(user string) *field {
-	return find(outline(r.text), func(f *field) bool {
+func (r *roster) entry(user string) *field { return entryOf(outline(r.text), user) }
+
+func entryOf(fields []*field, user string) *field {
+	return find(fields, func(f *field) bool {
 		name := f.child("user", "username")
 		return name != nil && unquote(name.text) == user
 	})
@@ -42,11 +44,11 @@ func (g *generator) users(o Options) error {
 		return cli.Usagef("--add-user and --grant go together, as in --add-user shop --grant read+write:orders")
 	}
 	unmerged, _ := g.read(usersFile + ".new")
-	if !g.First || !g.edited(usersFile) { // A first run adopts a file that was recovered from a host.
-		g.derive(usersFile, secret, g.render(usersFile, Host{}))
-	} else {
-		g.state.Digests[usersFile] = digest(g.render(usersFile, Host{}))
+	generated := g.render(usersFile, Host{})
+	if g.First && len(o.Rotate) > 0 { // The file was recovered from a host, so there is nothing to merge.
+		g.state.Digests[usersFile] = digest(generated)
 	}
+	g.derive(usersFile, secret, generated)
 	text, _ := g.read(usersFile)
 	r := &roster{string(text)}
 	g.recoverHashes()
