@@ -344,7 +344,8 @@ func (t *TLS) verifyPinned(s tls.ConnectionState) error {
 	}
 	sum := sha256.Sum256(s.PeerCertificates[0].RawSubjectPublicKeyInfo)
 	if !slices.Contains(t.PinnedCerts, hex.EncodeToString(sum[:])) {
-		return errors.New("the certificate is not in pinned_certs")
+		// The peer transport logs errors of this type as warnings.
+		return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: errors.New("the certificate is not in pinned_certs")}
 	}
 	return nil
 }
