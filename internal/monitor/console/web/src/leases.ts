@@ -18,6 +18,14 @@ export interface Lock {
   entry: Entry;
   token: number;
   waiters: string[];
+  unnamed: number | null; // further waiters; null if the server's queue could not be read
+}
+
+/** Queue is the server's queue of a lock. It names only the first waiters. */
+interface Queue {
+  key: string;
+  waiting: number;
+  waiters: string[];
 }
 
 const queueSuffix = "._cleat.queue";
@@ -41,6 +49,19 @@ async function listPages(b: Bucket, options: { owners?: true }): Promise<Lease[]
     const page = await request<{ leases: Lease[] | null; more?: boolean }>(subjectOf(b, "LIST"), { ...options, after: all.at(-1)?.id ?? "" });
     all.push(...(page.leases ?? []));
     more = !!page.more && !!page.leases?.length;
+  }
+  return all;
+}
+
+/** listQueues returns the queues up to a key, or null if the user may not list them. */
+async function listQueues(b: Bucket, last: string): Promise<Map<string, Queue> | null> {
+  const subject = `$JS.API.CLEAT.LOCK.LIST.${b.name}.>`;
+  if (!mayPublish(subject)) return null;
+  const all = new Map<string, Queue>();
+  for (let after: string | undefined = ""; after !== undefined && after < last; ) {
+    const page: { locks: Queue[]; next?: string } = await request(subject, { after });
+    for (const q of page.locks) all.set(q.key, q);
+    after = page.next;
   }
   return all;
 }
@@ -102,18 +123,22 @@ export class Attached {
     return [...this.entries.values()].filter((e) => e.lease || e.claim).map((e) => e.key).sort();
   }
 
-  /** locks reads the holders and waiters of some locks. It omits those that were released meanwhile. */
+  /** locks reads the holders and waiters of some locks, whose keys are sorted. It omits those that were released meanwhile. */
   async locks(keys: string[]): Promise<Lock[]> {
+    const queues = await listQueues(this.b, keys.at(-1) ?? "").catch(() => null);
     const all = await Promise.all(keys.map(async (key) => {
       const [entry, queue] = await Promise.all([get(this.b, key), this.queues.has(key + queueSuffix) ? get(this.b, key + queueSuffix) : null]);
+      const { waiting, waiters: named } = queues?.get(key) ?? { waiting: 0, waiters: [] };
+      const waiters = [...named.map((w) => w || "(no value)"), ...waitersOf(queue)];
+      const unnamed = queues && waiting - named.length;
       // A claim is an ID, a TTL and, if the holder has rewritten the key, the token.
-      return entry?.operation === "PUT" ? [{ entry, token: Number(entry.claim.split(" ")[2]) || entry.revision, waiters: waitersOf(queue) }] : [];
+      return entry?.operation === "PUT" ? [{ entry, token: Number(entry.claim.split(" ")[2]) || entry.revision, waiters, unnamed }] : [];
     }));
     return all.flat();
   }
 }
 
-/** waitersOf reads a lock's queue, in which each waiter is an ID, a space and a name. */
+/** waitersOf reads the queue key of the clients that send no lock requests, in which each waiter is an ID, a space and a name. */
 function waitersOf(queue: Entry | null): string[] {
   try {
     return (JSON.parse((queue && decode(queue.value)) || "[]") as string[]).map((w) => w.slice(w.indexOf(" ") + 1));

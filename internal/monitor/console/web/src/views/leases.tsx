@@ -37,8 +37,9 @@ function Holders({ bucket }: { bucket: Bucket }) {
   const [ending, setEnding] = useState<Ending | null>(null);
   const keysOf = useMemo(() => attached.keysByOwner(), [version]);
   const lockKeys = useMemo(() => attached.lockKeys().filter((key) => key.includes(filter)), [version, filter]);
-  const locks = useLoad(() => attached.locks(lockKeys.slice(0, rowsMax)), [lockKeys]);
-  const leases = useLoad(() => listLeases(bucket), [useTick(2_000), ending]);
+  const tick = useTick(2_000); // A new waiter changes no key.
+  const locks = useLoad(() => attached.locks(lockKeys.slice(0, rowsMax)), [lockKeys, tick]);
+  const leases = useLoad(() => listLeases(bucket), [tick, ending]);
   // In an audited bucket, a key names its writer even if that client is gone.
   const ownerOf = (l: Lease) => (l.owner ? describeWriter(l.owner) : attached.entries.get(keysOf.get(l.id)?.[0] ?? "")?.writer ?? "");
   const shown = leases.value?.filter((l) => l.id.includes(filter) || ownerOf(l).includes(filter) || keysOf.get(l.id)?.some((key) => key.includes(filter)));
@@ -77,7 +78,10 @@ function Holders({ bucket }: { bucket: Bucket }) {
                   <td>{glance(l.entry)}{!l.entry.lease && <small>no lease; stays listed if it crashes</small>}</td>
                   <td class="number">{l.token}</td>
                   <td class="wide"><Ago at={l.entry.created} /></td>
-                  <td>{l.waiters.join(", ")}</td>
+                  <td>
+                    {l.waiters.join(", ")}
+                    {l.unnamed !== 0 && <small>{l.unnamed === null ? "the server's queue is unknown" : `and ${count(l.unnamed)} more`}</small>}
+                  </td>
                   <td>{mayWrite(bucket, l.entry.key) && <button type="button" class="plain" onClick={() => release(l)}>Release…</button>}</td>
                 </tr>
               ))}
