@@ -33,7 +33,7 @@ type rig struct {
 func newRig(t *testing.T, config string, bucket jetstream.KeyValueConfig) *rig {
 	t.Parallel()
 	server := must(embedded.Start(embedded.WithConfig(config)))
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Second) // Less than a view's periodic reload.
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Second)
 	t.Cleanup(func() { cancel(); check(server.Close()) })
 	r := &rig{T: t, ctx: ctx, url: server.URL(), link: new(link)}
 	r.js, bucket.Bucket = r.connect(), "B"

@@ -16,8 +16,9 @@ import (
 )
 
 // View is a copy of the keys that match a filter, which follows the bucket until [View.Close]. It never shows a part of
-// a transaction. It reloads after an outage, a skip or a restore, and keeps its last snapshot meanwhile. A key that goes
-// without a delete marker is normally dropped within five seconds, and at the latest after a minute.
+// a transaction. It catches up after an outage, a skip or a restore, and keeps its last snapshot meanwhile. The server
+// also reports keys that expire or are purged without a delete marker. On nats-server and on cleat before 0.6, the view
+// polls for those, and drops them within a minute.
 //
 // Each change copies the index of the keys, so a view suits configuration and service lists rather than large buckets.
 type View struct {
@@ -65,7 +66,7 @@ func (b *Bucket) View(ctx context.Context, filter string) (*View, error) {
 }
 
 // Snapshot returns the latest state of the keys, without a request.
-func (v *View) Snapshot() Snapshot { return Snapshot{v.state.Load().snapshot.Keys} }
+func (v *View) Snapshot() Snapshot { return snapshotOf(v.state.Load().snapshot) }
 
 // Err returns nil while the view is current, and otherwise the reason why it is not. A current view still trails the
 // bucket by the time that a change takes to arrive, and it needs a few seconds to notice a silent server. A view of a
@@ -83,7 +84,7 @@ func (v *View) Updates(ctx context.Context) iter.Seq[Snapshot] {
 	return func(yield func(Snapshot) bool) {
 		for shown := (*natskv.Snapshot)(nil); ctx.Err() == nil; {
 			s := v.state.Load()
-			if s.snapshot != shown && !yield(Snapshot{s.snapshot.Keys}) || s.replaced == nil {
+			if s.snapshot != shown && !yield(snapshotOf(s.snapshot)) || s.replaced == nil {
 				return
 			}
 			shown = s.snapshot
@@ -99,7 +100,16 @@ func (v *View) Updates(ctx context.Context) iter.Seq[Snapshot] {
 func (v *View) Close() { v.stop() }
 
 // Snapshot holds the keys of a [View] at one moment. It never changes.
-type Snapshot struct{ keys map[string]*natskv.Entry }
+type Snapshot struct {
+	keys     map[string]*natskv.Entry
+	revision uint64
+}
+
+func snapshotOf(s *natskv.Snapshot) Snapshot { return Snapshot{s.Keys, s.Revision} }
+
+// Revision returns the revision of the latest put or delete that the snapshot includes, or 0 if there is none. An expiry
+// or a stream purge without a marker changes the keys but not the revision.
+func (s Snapshot) Revision() uint64 { return s.revision }
 
 // Get returns a copy of a key's value, and whether the key exists.
 func (s Snapshot) Get(key string) ([]byte, bool) {

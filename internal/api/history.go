@@ -138,6 +138,9 @@ type OriginState struct {
 
 	// KeptFrom, if not 0, is the revision from which each one is either stored or has a stored successor.
 	KeptFrom uint64 `json:"kept_from,omitempty"`
+
+	Feed   bool `json:"feed,omitempty"`   // the replica serves the feed; see FeedMode
+	Sparse bool `json:"sparse,omitempty"` // some revisions are no longer stored
 }
 
 // MirrorDiverged is part of the error of a mirror that has stopped, because it holds writes that its origin has lost.

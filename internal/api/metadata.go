@@ -4,6 +4,7 @@ import (
 	"maps"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // serverMetadataPrefix begins the metadata keys that the server owns. What clients send under it is
@@ -108,6 +109,11 @@ func (c *StreamConfig) checkEngine(bool) *Error {
 	}
 	if v := c.Metadata[MetadataReads]; v != "" && v != ReadsStale && v != ReadsLease {
 		return invalid("metadata %s cannot be %q", MetadataReads, v)
+	}
+	if v := c.Metadata[MetadataAcceptMissed]; v != "" {
+		if _, err := time.Parse(time.RFC3339, v); err != nil {
+			return invalid("metadata %s must be a time such as 2026-01-31T12:00:00Z, not %q", MetadataAcceptMissed, v)
+		}
 	}
 	if v := c.Metadata[MetadataResume]; v != "" && v != ResumeStrict {
 		return invalid("metadata %s must be %q or absent, not %q", MetadataResume, ResumeStrict, v)

@@ -3,7 +3,7 @@ package api
 import "slices"
 
 // MetadataRemovals set to "true" asks that a consumer also receive RemovalEvents. The consumer must be an ephemeral
-// push consumer without filters or acknowledgements.
+// push consumer without filters or acknowledgements. For its other values, see FeedMode.
 const MetadataRemovals = "cleat.removals"
 
 // RemovalsDescription is the description of the status message (code 100) whose body is a RemovalEvents.
@@ -43,6 +43,15 @@ func (r *Removal) Span(seq uint64) (SeqSpan, bool) {
 
 // SeqSpan is a run of consecutive sequences.
 type SeqSpan [2]uint64
+
+// AppendSeq adds a sequence to the last span if it continues that, and otherwise starts a new span.
+func AppendSeq(spans []SeqSpan, seq uint64) []SeqSpan {
+	if n := len(spans); n > 0 && spans[n-1].Last()+1 == seq {
+		spans[n-1][1] = seq
+		return spans
+	}
+	return append(spans, SeqSpan{seq, seq})
+}
 
 // First returns the lowest sequence of the span.
 func (s SeqSpan) First() uint64 { return s[0] }

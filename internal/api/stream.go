@@ -145,6 +145,7 @@ type StreamSourceInfo struct {
 	SubjectTransforms []SubjectTransform `json:"subject_transforms,omitempty"`
 
 	Position *SourcePosition `json:"cleat_position,omitempty"` // of a source, as of the stream's State
+	Missed   *Missed         `json:"cleat_missed,omitempty"`   // see Missed.Unresolved
 }
 
 // StreamAlternate names a mirror that can serve direct gets.

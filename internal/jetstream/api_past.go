@@ -59,10 +59,18 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 		st := held.State()
 		now := max(c.cs.LogTime(), st.LastTime, a.Time)
 		var at changelog.Moment
+		gaps := m.CopyGaps(held, a)
 		if req.Changes != nil {
 			resp, refused = c.changesPage(m, a, req, st.LastSeq, now), nil
+			for _, g := range gaps { // Clients warn of a list that reaches back beyond these.
+				if g.Seqs.Last() >= resp.OldestRevision {
+					resp.OldestRevision, resp.OldestTime = g.Seqs.Last()+1, time.Unix(0, max(g.Time, a.Time)).UTC()
+				}
+			}
 		} else if at, refused = resolveMoment(a, req, st.LastSeq, now); refused == nil {
-			resp = c.pastPage(m, a, req, at, now)
+			if refused = checkMirrored(m, gaps, at); refused == nil {
+				resp = c.pastPage(m, a, req, at, now)
+			}
 		}
 		err = a.Err()
 	} else {
@@ -109,6 +117,22 @@ func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, no
 		oldest += fmt.Sprint(", or revision ", first)
 	}
 	return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is outside the retention window; the oldest available moment is %s", name, oldest))
+}
+
+// checkMirrored refuses a moment at which a mirror would show a state that its origin never had. A bucket with sources has
+// its own revisions, and its past states are those that its readers saw.
+func checkMirrored(m *stream.Stream, gaps []stream.CopyGap, at changelog.Moment) *api.Error {
+	for _, g := range gaps {
+		first := g.Seqs.First()
+		if at.Time != 0 { // The times of the missing revisions are unknown.
+			first--
+		}
+		if m.Config().Mirror != nil && first <= at.Seq && at.Seq < g.Seqs.Last() {
+			return api.ErrMomentUnavailable.With(fmt.Sprintf(
+				"the mirror has missed changes between revisions %d and %d, so its past is incomplete; read the origin bucket", g.Seqs.First(), g.Seqs.Last()))
+		}
+	}
+	return nil
 }
 
 func momentText(nanos int64) string { return time.Unix(0, nanos).UTC().Format(time.RFC3339Nano) }

@@ -19,7 +19,7 @@ func TestMirrorLosesKeysThatLeftWithoutMarker(t *testing.T) {
 	}{
 		"bucket TTL":  {config: `"max_age":20000000000,`, within: 8 * time.Second},
 		"per-key TTL": {config: `"allow_msg_ttl":true,`, header: "Nats-TTL: 20", within: 8 * time.Second},
-		"purge":       {purge: true, within: 70 * time.Second},
+		"purge":       {purge: true, within: 8 * time.Second},
 	} {
 		for _, way := range []string{"same account", "over a link"} {
 			t.Run(name+"/"+way, func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestMirrorLosesKeysThatLeftWithoutMarker(t *testing.T) {
 	}
 }
 
-// The mirror of an idle bucket lists no keys, and the mirror of a stream that is not a bucket keeps everything.
+// The mirror of an idle bucket sends no requests, and the mirror of a stream that is not a bucket keeps everything.
 func TestMirrorComparesOnlyAfterRemovals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := startLink(t, ">")
@@ -65,10 +65,10 @@ func TestMirrorComparesOnlyAfterRemovals(t *testing.T) {
 		l.edge.create(bucketConfig("m", `"mirror":{"name":"KV_o",`+overLink+`}`))
 		time.Sleep(10 * time.Second)
 		var listings text
-		l.hub.account.Subscribe(apiPrefix+"CONSUMER.CREATE.>", "", func(m *broker.Msg) { _, _ = listings.Write(m.Data) })
+		l.hub.account.Subscribe(apiPrefix+">", "", func(m *broker.Msg) { _, _ = listings.Write([]byte(m.Subject)) })
 		time.Sleep(3 * time.Minute)
 		if got := listings.String(); got != "" || l.hub.info("archive").State.Msgs != 1 {
-			t.Errorf("consumers: %s; the archive: %+v", got, l.hub.info("archive").State)
+			t.Errorf("requests: %s; the archive: %+v", got, l.hub.info("archive").State)
 		}
 	})
 }
@@ -100,6 +100,7 @@ func TestWatcherOfMirrorCountsMissedRevisions(t *testing.T) {
 		}
 		l.cut.Store(true)
 		for range 5 {
+			l.hub.ok(apiPrefix+"STREAM.PURGE.KV_o", `{"filter":"$KV.o.a"}`) // The feed would replay overwritten values.
 			l.hub.ok("$KV.o.a", "3")
 		}
 		time.Sleep(time.Second)

@@ -4,17 +4,13 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/header"
 )
 
 const (
-	// checkInterval is how often a view asks whether keys have gone without a marker. It asks more often if the bucket
-	// has a short TTL. The answer can miss the purge of single keys, so the view also reloads after reloadInterval.
-	checkInterval  = 5 * time.Second
-	reloadInterval = time.Minute
-
 	// gatherMax bounds how long a view merges a backlog of changes into one snapshot. If the changes reach no
 	// consistent state within holdMax, it reloads.
 	gatherMax = 50 * time.Millisecond
@@ -32,15 +28,6 @@ type Snapshot struct {
 	Vanished uint64
 }
 
-// with returns a copy of the snapshot with the changes applied.
-func (s *Snapshot) with(changes []*Entry) *Snapshot {
-	next := &Snapshot{maps.Clone(s.Keys), s.Revision, s.Epoch, s.Vanished}
-	for _, e := range changes {
-		next.apply(e)
-	}
-	return next
-}
-
 func (s *Snapshot) apply(e *Entry) {
 	if s.Revision = e.Revision; e.Exists() {
 		s.Keys[e.Key] = e
@@ -54,17 +41,20 @@ func (s *Snapshot) apply(e *Entry) {
 // not change, it receives the same *Snapshot. No snapshot has a part of a transaction, except on nats-server,
 // whose initial values are not from one moment.
 //
-// The copy never resumes after an interruption. It reloads, which is right whatever has happened to the bucket.
+// It sends no requests while the server's feed is complete, and resumes that feed after an interruption. Otherwise it
+// reloads, which is right whatever has happened to the bucket.
 func (b *Bucket) FollowView(ctx context.Context, filter string, fn func(*Snapshot, error)) {
-	v := &view{bucket: b, filter: filter}
+	v := &view{bucket: b, filter: filter, state: new(Snapshot)}
+	var shown *Snapshot
 	b.js.repeat(ctx, func(err error) { fn(nil, err) }, func(progress func()) error {
-		return v.follow(ctx, func(s *Snapshot) {
-			if v.shown == nil || s.Epoch != v.shown.Epoch || !maps.EqualFunc(s.Keys, v.shown.Keys, (*Entry).Same) {
-				v.shown = s
+		v.show = func() {
+			if s := v.state; shown == nil || s.Epoch != shown.Epoch || !maps.EqualFunc(s.Keys, shown.Keys, (*Entry).Same) {
+				shown = s
 			}
 			progress()
-			fn(v.shown, nil)
-		})
+			fn(shown, nil)
+		}
+		return v.follow(ctx)
 	})
 }
 
@@ -72,71 +62,85 @@ func (b *Bucket) FollowView(ctx context.Context, filter string, fn func(*Snapsho
 type view struct {
 	bucket *Bucket // as of the last check
 	filter string
-	shown  *Snapshot
-	blind  bool // the user may not ask whether the watcher has skipped
+	state  *Snapshot
+	show   func()       // reports that state is current
+	at     feedPosition // of state; the zero value if the view must reload
+	blind  bool         // the user may not ask whether the watcher has skipped
 }
 
-// follow loads the keys and applies their changes. It returns nil if they must be loaded again.
-func (v *view) follow(ctx context.Context, show func(*Snapshot)) error {
+// follow runs one watch. It returns nil if the next one can start immediately.
+func (v *view) follow(ctx context.Context) error {
 	b, err := v.bucket.Reopen(ctx)
 	if err != nil {
 		return err
 	}
-	v.bucket = b
-	w, err := b.Watch(ctx, WatchOptions{Filter: v.filter})
+	if v.bucket = b; v.at.start != nil && v.at.start.Epoch == b.History.ID {
+		return v.resume(ctx)
+	}
+	v.at = feedPosition{}
+	w, err := b.Watch(ctx, WatchOptions{Filter: v.filter, feed: b.reportsHistory})
 	if err != nil {
 		return err
 	}
 	defer w.Stop()
-	s, synced, err := v.load(ctx, w)
+	synced, err := v.load(ctx, w)
 	if err != nil {
 		return err
 	}
-	if show(s); !synced {
+	if v.show(); !synced {
 		return nil
 	}
-	interval := checkInterval
-	if ttl := b.Info.Config.MaxAge; ttl > 0 {
-		interval = min(max(ttl/10, time.Second), interval)
-	}
-	for check, end := time.Now().Add(interval), time.Now().Add(reloadInterval); time.Now().Before(end); {
-		changes, whole, err := v.gather(ctx, w, check)
-		if n := uint64(len(changes)); whole && n > 0 && changes[n-1].Revision != s.Revision+n {
-			whole, err = v.complete(ctx, w) // The missing revisions are either of other keys, or were skipped.
-		}
-		if whole && len(changes) > 0 {
-			s = s.with(changes)
-			show(s)
-		}
-		if whole && !time.Now().Before(check) {
-			whole, err = v.check(ctx, w, s)
-			check = time.Now().Add(interval)
-		}
-		if !whole {
-			return err
-		}
-	}
-	return nil
+	return v.poll(ctx, w)
 }
 
 // load reads the initial values. synced reports that the watcher's next change follows them.
-func (v *view) load(ctx context.Context, w *Watcher) (s *Snapshot, synced bool, err error) {
-	s, synced = &Snapshot{Keys: map[string]*Entry{}, Epoch: v.bucket.History.ID}, true
+func (v *view) load(ctx context.Context, w *Watcher) (synced bool, err error) {
+	s, unseen := &Snapshot{Keys: map[string]*Entry{}, Epoch: v.bucket.History.ID}, maps.Clone(v.state.Keys)
 	e, err := w.Next(ctx)
 	for ; e != nil; e, err = w.Next(ctx) {
 		s.apply(e)
-		synced = e.Pending == 0
+		delete(unseen, e.Key)
 	}
-	if err != nil || synced {
-		return s, synced, err
+	var changes []*Entry
+	if synced = w.settled; err == nil && !synced {
+		// The watcher counts its initial values, so a later change can take the place of one that is purged meanwhile. The
+		// end of the pending changes is the safer boundary.
+		changes, synced, err = v.gather(ctx, w, time.Now().Add(holdMax))
 	}
-	// The watcher counts its initial values, so a later change can take the place of one that is purged meanwhile. The
-	// end of the pending changes is the safer boundary.
-	changes, synced, err := v.gather(ctx, w, time.Now().Add(holdMax))
-	if synced {
-		s = s.with(changes)
+	if err != nil {
+		return false, err
 	}
-	return s, synced, err
+	if w.feed.start != nil {
+		s.Epoch = w.feed.start.Epoch
+	}
+	s.Vanished, v.state = v.state.Vanished+uint64(len(unseen)), s
+	return synced && v.apply(w, changes), nil
+}
+
+// apply advances the state by the changes, and by the removals that the watcher has received with them. It returns false
+// and changes nothing if the view must reload instead.
+func (v *view) apply(w *Watcher, changes []*Entry) bool {
+	if w.feed.incomplete || len(changes)+len(w.feed.removals) == 0 {
+		return !w.feed.incomplete
+	}
+	s := *v.state
+	s.Keys = maps.Clone(s.Keys)
+	for _, e := range changes {
+		s.apply(e)
+	}
+	for _, k := range w.feed.removals {
+		key := strings.TrimPrefix(k.Subject, v.bucket.readPrefix)
+		switch e := s.Keys[key]; {
+		case e != nil && e.Revision > k.Seq:
+		case k.Single: // An older value may be current again.
+			return false
+		case e != nil:
+			delete(s.Keys, key)
+			s.Vanished++
+		}
+	}
+	v.state, w.feed.removals = &s, nil
+	return true
 }
 
 // gather waits until a deadline for a change, and returns it with those that follow closely. whole reports that they
@@ -147,62 +151,35 @@ func (v *view) load(ctx context.Context, w *Watcher) (s *Snapshot, synced bool, 
 // transaction one message at a time, so a server that may be one must show both.
 func (v *view) gather(ctx context.Context, w *Watcher, deadline time.Time) (changes []*Entry, whole bool, err error) {
 	var first time.Time
-	for whole = true; ; {
+	for {
 		limited, cancel := context.WithDeadline(ctx, deadline)
 		e, err := w.Next(limited)
 		cancel()
-		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-			return changes, whole, nil
-		} else if err != nil {
-			return nil, false, err
+		switch {
+		case errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil:
+			return changes, w.settled, nil
+		case w.feed.incomplete:
+			return nil, false, nil
+		case errors.Is(err, errFeedEvent):
+		case err != nil:
+			return changes, false, err
+		default:
+			changes = append(changes, e)
 		}
-		if changes = append(changes, e); first.IsZero() {
+		if first.IsZero() {
 			first = time.Now()
 		}
-		if whole, deadline = e.Pending == 0, first.Add(holdMax); !whole {
+		if e != nil && e.Key == v.filter && len(w.feed.removals) == 0 {
+			return changes, true, nil // No state of a single key is part of a transaction, and Observe reports each.
+		}
+		if deadline = first.Add(holdMax); !w.settled {
 			continue
 		}
-		if !v.bucket.reportsHistory && e.Header.Get(header.BatchID) != "" && e.Header.Get(header.BatchCommit) == "" {
+		if e != nil && !v.bucket.reportsHistory && e.Header.Get(header.BatchID) != "" && e.Header.Get(header.BatchCommit) == "" {
 			return changes, false, nil
 		}
 		if deadline = first.Add(gatherMax); len(w.messages) == 0 || !time.Now().Before(deadline) {
 			return changes, true, nil
 		}
 	}
-}
-
-// complete reports whether the watcher is known to have skipped no change.
-func (v *view) complete(ctx context.Context, w *Watcher) (bool, error) {
-	if v.blind {
-		return false, nil
-	}
-	var info struct {
-		Skips uint64 `json:"num_skips"`
-	}
-	err := v.bucket.js.Request(ctx, "CONSUMER.INFO."+v.bucket.Info.Config.Name+"."+w.consumer, nil, &info)
-	if v.blind = Denied(err); Rejected(err) {
-		return false, nil
-	}
-	return err == nil && info.Skips == 0, err
-}
-
-// check reports whether the bucket shows no sign of a change that the watcher did not deliver.
-func (v *view) check(ctx context.Context, w *Watcher, s *Snapshot) (bool, error) {
-	now, err := v.bucket.Reopen(ctx)
-	if err != nil {
-		return false, err
-	}
-	was, is := &v.bucket.Info.State, &now.Info.State
-	if now.History.ID != v.bucket.History.ID || is.LastSeq < was.LastSeq || is.LastSeq == was.LastSeq && is.Msgs < was.Msgs {
-		return false, nil
-	}
-	for _, e := range s.Keys { // order: any one counts
-		if e.Revision < is.FirstSeq {
-			return false, nil
-		}
-	}
-	if v.bucket = now; is.LastSeq == was.LastSeq || v.blind {
-		return true, nil
-	}
-	return v.complete(ctx, w)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -37,6 +38,8 @@ type WatchOptions struct {
 
 	History, UpdatesOnly bool // without From: start with every stored revision, or with none
 	Resume               bool // for Follow and Entries: continue after the last entry if the watch is interrupted
+
+	feed bool // ask for the feed; Next can then return errFeedEvent
 }
 
 // Watcher delivers entries in revision order. It belongs to one goroutine.
@@ -55,8 +58,10 @@ type Watcher struct {
 	quiet    time.Duration // the silence that earlier calls of Next have waited through
 	revision uint64        // of the last entry
 	received uint64
-	initial  uint64 // the number of entries in the initial view
+	initial  uint64 // the number of deliveries up to the end of the initial view
 	live     bool   // Next has reported the end of the initial view
+	settled  bool   // the server had nothing more to send after the last delivery
+	feed     feedState
 }
 
 // Watch starts a watch. ctx bounds only the start. The caller must stop the watcher.
@@ -97,6 +102,9 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	case o.History:
 		cfg.DeliverPolicy = jetstream.DeliverAllPolicy
 	}
+	if o.feed {
+		cfg.Metadata = map[string]string{api.MetadataRemovals: string(api.FeedValues)}
+	}
 	consumer, err := b.js.CreateOrUpdatePushConsumer(start, b.Info.Config.Name, cfg)
 	if err = cmp.Or(start.denied(), err); err != nil {
 		w.Stop()
@@ -104,6 +112,8 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	}
 	info := consumer.CachedInfo()
 	w.consumer, w.initial = info.Name, info.NumPending+info.Delivered.Consumer
+	w.live = o.feed && o.From > 0 // A view that resumes has its initial values.
+	w.settled, w.feed.asked = w.initial == 0, o.feed
 	return w, nil
 }
 
@@ -131,7 +141,12 @@ func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
 			if strings.HasPrefix(m.Reply, "$JS.ACK.") {
 				return w.entry(m)
 			}
-			if err := w.control(m); err != nil {
+			switch err := w.control(m); {
+			case errors.Is(err, errFeedEvent) && !w.live:
+				if w.live = w.settled; w.live {
+					return nil, nil
+				}
+			case err != nil:
 				return nil, err
 			}
 			if w.live { // Heartbeats must not prolong an initial view that makes no progress.
@@ -150,13 +165,14 @@ func (w *Watcher) entry(m *nats.Msg) (*Entry, error) {
 	if w.received++; meta.Sequence.Consumer != w.received {
 		return nil, fmt.Errorf("%w: a message was lost", ErrInterrupted)
 	}
-	if meta.NumPending == 0 {
+	if w.settled = meta.NumPending == 0; w.settled {
 		w.initial = w.received
 	}
 	if meta.Sequence.Stream <= w.revision {
 		return nil, fmt.Errorf("%w: the revisions started over", ErrInterrupted)
 	}
 	e := w.bucket.entry(m.Subject, m.Header, m.Data, meta.Sequence.Stream, meta.Timestamp)
+	w.reached(e.Revision)
 	w.revision, e.Pending = e.Revision, meta.NumPending
 	return e, nil
 }
@@ -168,6 +184,11 @@ func (w *Watcher) control(m *nats.Msg) error {
 	}
 	if sent := m.Header.Get("Nats-Last-Consumer"); sent != "" && sent != strconv.FormatUint(w.received, 10) {
 		return fmt.Errorf("%w: a message was lost", ErrInterrupted)
+	}
+	if w.feed.asked {
+		if err := w.feedStatus(m); err != nil {
+			return err
+		}
 	}
 	for _, subject := range []string{m.Reply, m.Header.Get("Nats-Consumer-Stalled")} {
 		if subject != "" {

@@ -16,6 +16,7 @@ func (s *Stream) OpenChangeLog(b *changelog.Budget) *changelog.Log {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	log := b.NewLog(s.engine.State().LastSeq)
+	log.StartRemovals(s.engine.Applied().Index)
 	s.observers.changes.log.Store(log)
 	return log
 }
@@ -26,8 +27,10 @@ func (s *Stream) OpenChangeLog(b *changelog.Budget) *changelog.Log {
 type recorder struct {
 	log atomic.Pointer[changelog.Log] // nil: nothing is recorded
 
-	staged []stagedChange
-	missed bool // a message of this entry was stored before there was a log
+	entry    uint64 // its index
+	staged   []stagedChange
+	removals []changelog.KeyRemoval
+	missed   bool // a message of this entry was stored or removed before there was a log
 
 	single  bool   // the command being applied is one publish, not a batch
 	storing string // subject of the message being stored; its older revisions are superseded, not withdrawn
@@ -71,6 +74,11 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 			last.Detached, prev = false, last.Seq
 		}
 	}
+	if n := len(rec.removals); n > 0 && kind != changelog.Value && p.rollup == rollupSubject {
+		if last := &rec.removals[n-1]; last.Subject == m.Subject && !last.Purged {
+			rec.removals = rec.removals[:n-1] // The marker reports the expiry.
+		}
+	}
 	rec.storing = m.Subject
 	shared := rec.single && len(m.Data) >= max(sharedValueBytes, 3*len(m.Header))
 	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: prev, kind: kind, shared: shared})
@@ -98,7 +106,11 @@ func (a *apply) compacting(marker uint64) (end func()) {
 		}
 	}
 	set(marker)
-	return func() { set(0) }
+	a.cause = byCompaction
+	return func() {
+		set(0)
+		a.cause = byOther
+	}
 }
 
 // remove stages a message's removal. r must already reflect the removal.
@@ -128,6 +140,13 @@ func (rec *recorder) purge(r storage.Reader, filter string) {
 	rec.staged = append(rec.staged, stagedChange{purge: filter})
 }
 
+// erase withdraws the values of a key from the change log, if the key is no longer in the engine.
+func (rec *recorder) erase(subj string) {
+	if rec.log.Load() != nil {
+		rec.staged = append(rec.staged, stagedChange{purge: subj})
+	}
+}
+
 func (rec *recorder) purged() { rec.newest = 0 }
 
 // commit moves the staged changes into the change log. If a staged removal or purge withdraws a change from that log,
@@ -141,6 +160,7 @@ func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 	}
 	if log != nil {
 		log.SetArchived(rec.retainer.windowBytes())
+		log.AppendRemovals(rec.entry, r.State().LastSeq, rec.removals)
 	}
 	withdrawn := func(w changelog.Withdrawal) {
 		events = append(events, Event{Seq: w.Seq, Subject: w.Subject, Withdrawn: true, PurgedBy: w.PurgedBy})
@@ -163,6 +183,7 @@ func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 
 func (rec *recorder) discard() {
 	clear(rec.staged)
+	rec.removals = nil
 	if rec.staged, rec.missed = rec.staged[:0], false; cap(rec.staged) > stagedKept {
 		rec.staged = nil
 	}
@@ -173,5 +194,6 @@ func (rec *recorder) reset(r storage.Reader) {
 	rec.discard()
 	if log := rec.log.Load(); log != nil {
 		log.Reset(r.State().LastSeq)
+		log.StartRemovals(rec.entry)
 	}
 }

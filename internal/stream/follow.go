@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
 // auxFollowed, followed by a source's key, holds the JSON of a Followed. It complements auxSource.
@@ -19,6 +20,11 @@ type Followed struct {
 	// recorded because later writes to the origin can erase it.
 	Diverged     string `json:"diverged,omitempty"`
 	DivergedFrom string `json:"diverged_from,omitempty"`
+
+	// These need meta.FormatFeed.
+	Since  uint64      `json:"since,omitempty"`  // the origin's revision when copying began
+	Sparse bool        `json:"sparse,omitempty"` // the origin no longer stored all revisions up to Since
+	Missed *api.Missed `json:"missed,omitempty"`
 }
 
 // Follow is the command that sets the position of a mirror or source, if it is still Prev.
@@ -78,6 +84,33 @@ func followedOf(r storage.Reader, key string) (f Followed, err error) {
 	return f, r.Err()
 }
 
+// CopyGap is a range of a bucket's own revisions in which it lacks changes of an origin.
+type CopyGap struct {
+	Seqs api.SeqSpan
+	Time int64 // by which it ended
+}
+
+// CopyGaps returns the gaps of the bucket's mirror or sources in r, whose archive is a. A read error is left in r.Err.
+func (s *Stream) CopyGaps(r storage.Reader, a *changelog.Archive) (gaps []CopyGap) {
+	cfg := s.Config()
+	for _, o := range cfg.Origins() {
+		f, _ := followedOf(r, o.Key())
+		if cfg.Mirror != nil && f.Sparse && a.Recording {
+			gaps = append(gaps, CopyGap{Seqs: api.SeqSpan{1, f.Since}})
+		}
+		if f.Missed == nil {
+			continue
+		}
+		g := CopyGap{f.Missed.Seqs, f.Missed.Time.UnixNano()}
+		if cfg.Mirror == nil { // A source stores a change when it copies it.
+			next, _ := a.SeqAtTime(g.Time)
+			g.Seqs = api.SeqSpan{next, next}
+		}
+		gaps = append(gaps, g)
+	}
+	return gaps
+}
+
 // Lineage returns the history and the source positions in r, which is a view of the stream.
 func (s *Stream) Lineage(r storage.Reader) (*api.Lineage, error) {
 	own, err := loadLineage(r)
@@ -120,6 +153,7 @@ func (s *Stream) OriginState() *api.OriginState {
 		return nil
 	}
 	state := &api.OriginState{History: s.History(), Created: s.Created(), LastSeq: s.engine.State().LastSeq, Copy: cfg.Mirror != nil || cfg.Restoring()}
+	state.Feed, state.Sparse = s.HasFeed(), s.engine.State().Msgs < state.LastSeq
 	if v := s.vanished.Load(); v != nil && !s.settings.Load().ages(s.engine) { // Readers may omit expired keys that are not removed yet.
 		state.KeptFrom = v.Highest(nil) + 1
 	}

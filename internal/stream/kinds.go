@@ -57,6 +57,8 @@ const (
 	// headers of a bare message are checked but not stored, so its value can be as large as that of a plain put.
 	KindBareBatch Kind = 45
 
+	KindMirroredRemovals Kind = 84 // repeat removals of the mirror's origin; see AppendMirroredRemovals
+
 	// KindCompact removes deleted keys. It only nominates markers: whether each is still its key's newest revision, old
 	// enough and not needed by a lock is decided at apply.
 	//
@@ -168,10 +170,11 @@ func init() {
 			apply: decoded(decodePublish, (*apply).applyTrial)},
 		KindMirroredBatch: {name: "MirroredBatch", format: 7, imported: decodeMirroredBatch, auxiliary: mirrorGrowth,
 			apply: (*apply).applyMirroredBatch},
-		KindPurgeAhead:   {name: "PurgeAhead", format: 7, stores: never, apply: decoded(decodePurgeAhead, (*apply).purge)},
-		KindLogTime:      {name: "LogTime", format: 7, stores: never, apply: (*apply).applyLogTime},
-		KindExpireNewest: {name: "ExpireNewest", format: 7, stores: never, apply: (*apply).applyExpireNewest},
-		KindLeasesOn:     {name: "LeasesOn", format: 8, stores: never, apply: as(KindLeasesOn, (*apply).leaseCommand)},
+		KindMirroredRemovals: {name: "MirroredRemovals", format: 13, stores: never, apply: (*apply).applyMirroredRemovals},
+		KindPurgeAhead:       {name: "PurgeAhead", format: 7, stores: never, apply: decoded(decodePurgeAhead, (*apply).purge)},
+		KindLogTime:          {name: "LogTime", format: 7, stores: never, apply: (*apply).applyLogTime},
+		KindExpireNewest:     {name: "ExpireNewest", format: 7, stores: never, apply: (*apply).applyExpireNewest},
+		KindLeasesOn:         {name: "LeasesOn", format: 8, stores: never, apply: as(KindLeasesOn, (*apply).leaseCommand)},
 		KindLeaseGrant: {name: "LeaseGrant", format: 8, stores: never, auxiliary: leaseGrowth,
 			apply: as(KindLeaseGrant, (*apply).leaseCommand)},
 		KindLeaseRevoke: {name: "LeaseRevoke", format: 8, stores: never, apply: as(KindLeaseRevoke, (*apply).leaseCommand)},

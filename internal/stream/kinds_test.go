@@ -41,6 +41,7 @@ func exampleCommands() [][]byte {
 		EncodeFast(true, member),
 		EncodeTrial(key, hdr, value),
 		AppendMirroredMember(nil, mirrored),
+		AppendMirroredRemovals(nil, 3, []api.KeyRemoval{{Subject: key, Seq: 2, Purged: true}}),
 		EncodePurge(&Purge{Seq: 1, Most: 2, Ahead: true}),
 		EncodeLogTime(1),
 		EncodeExpireNewest(key),

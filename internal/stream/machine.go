@@ -151,6 +151,8 @@ func (s *Stream) load() (err error) {
 	if err := s.consumers.Load(s.engine); err != nil {
 		return err
 	}
+	s.observers.changes.entry = s.engine.Applied().Index
+	s.removals.Restart(s.engine.State().LastSeq)
 	s.markers.load(s.engine.State())
 	s.sizes.load(s.engine, &s.consumers)
 	// A record that could not be read is not one that is missing.
@@ -221,7 +223,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	if a.retainer == nil && a.set != nil && a.set.retainFor > 0 {
 		a.configureRetention() // An offline repair of this sole replica has discarded a corrupt window.
 	}
-	s.events = s.events[:0]
+	s.events, s.observers.changes.entry = s.events[:0], at.Index
 	results := make([]any, len(commands))
 	values := make([]Result, len(commands))
 	for i, c := range commands {
@@ -341,6 +343,7 @@ type apply struct {
 
 	vanished *changelog.Vanished // current within the change
 	storing  string              // the subject of the message that is being stored
+	cause    removalCause
 
 	ahead   ahead      // of the batch in progress
 	planned []Schedule // what has changed of schedules, in order

@@ -29,7 +29,9 @@ type Event struct {
 	Subject   string
 	Removed   bool
 	Withdrawn bool   // only on streams with a change log
+	Visible   bool   // see Entry
 	PurgedBy  uint64 // of a withdrawn change; see changelog.Withdrawal
+	Entry     uint64 // not 0 for a removal that the feed reports; see changelog.KeyRemoval
 }
 
 // observers is the set of registered observers, found by subject. Those with the same filters share one audience, so that the

@@ -8,9 +8,6 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// removalSpansMax bounds the size of one event. A larger removal becomes several.
-const removalSpansMax = 1024
-
 // Removals returns the log of messages that were recently removed from this replica. Use it only inside View.
 func (s *Stream) Removals() *consumer.RemovalLog { return &s.removals }
 
@@ -28,17 +25,13 @@ func (a *apply) logRemovals() (end func()) {
 		slices.Sort(seqs)
 		var spans []api.SeqSpan
 		for _, seq := range seqs {
-			if n := len(spans); n > 0 && spans[n-1].Last()+1 == seq {
-				spans[n-1][1] = seq
-			} else {
-				spans = append(spans, api.SeqSpan{seq, seq})
-			}
+			spans = api.AppendSeq(spans, seq)
 		}
 		after := a.tx.State().LastSeq
 		if after > last {
 			spans = append(spans, api.SeqSpan{last + 1, after})
 		}
-		for part := range slices.Chunk(spans, removalSpansMax) {
+		for part := range slices.Chunk(spans, consumer.RemovalSpansMax) {
 			a.removals = append(a.removals, api.Removal{After: after, Time: a.now(), Seqs: slices.Clone(part)})
 		}
 	}

@@ -24,6 +24,7 @@ func (a *apply) remove(seq uint64, subj string) error {
 // removed records a removal for the observers and the change log.
 func (a *apply) removed(seq uint64, subj string) {
 	a.s.events = append(a.s.events, Event{Seq: seq, Subject: subj, Removed: true})
+	a.feedRemoval(&a.s.events[len(a.s.events)-1])
 	a.s.observers.changes.remove(a.tx, seq, subj)
 	a.keyRemoved(subj)
 	a.s.locks.touch(subj)
@@ -180,7 +181,9 @@ func (a *apply) delete(d Delete, r *Result) error {
 		if _, err := a.tx.Erase(seq); err != nil {
 			return fmt.Errorf("stream: erase message %d: %w", seq, err)
 		}
+		a.cause = byPurge
 		a.removed(seq, subj)
+		a.cause = byOther
 		return nil
 	}
 	return a.remove(seq, subj)
@@ -202,6 +205,8 @@ func (a *apply) purge(p Purge, r *Result) (err error) {
 		return nil
 	}
 	defer a.logRemovals()()
+	a.cause = a.purgeCause(p.Filter)
+	defer func() { a.cause = byOther }()
 	a.s.observers.changes.purge(a.tx, p.Filter)
 	defer a.s.observers.changes.purged()
 	defer a.retainer.purge(p, r)()

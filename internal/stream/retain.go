@@ -52,7 +52,7 @@ func (a *apply) setRetention(w *changelog.Window) {
 			tx.ExpectLoads()
 		}
 		a.retainer = &retainer{Tx: a.tx, a: a, archive: changelog.NewWriter(a.tx, w)}
-		a.tx = a.retainer
+		a.tx, a.retainer.archive.Observer = a.retainer, a.retainer
 	}
 	a.s.observers.changes.retainer = a.retainer
 }

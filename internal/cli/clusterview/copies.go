@@ -3,6 +3,7 @@ package clusterview
 import (
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
@@ -12,7 +13,8 @@ import (
 // stoppedShown bounds the findings about the sources of one stream.
 const stoppedShown = 10
 
-// stoppedCopies returns a finding, without the group's name, for its mirror or each source that has stopped.
+// stoppedCopies returns a finding, without the group's name, for its mirror or each source that has stopped or has
+// missed changes.
 func (g *Group) stoppedCopies() (all []string) {
 	kind, copies := "source", g.sources
 	if g.mirror != nil {
@@ -21,12 +23,27 @@ func (g *Group) stoppedCopies() (all []string) {
 	for _, c := range copies {
 		if why := c.Stopped(); why != "" {
 			all = append(all, fmt.Sprintf("its %s of %s has stopped: %s; %s", kind, kv.Label(c.Name), why, g.copyAdvice(c)))
+		} else if c.Missed != nil {
+			all = append(all, fmt.Sprintf("its %s of %s %s", kind, kv.Label(c.Name), g.missedAdvice(c.Missed)))
 		}
 	}
 	if more := len(all) - stoppedShown; more > 1 {
-		all = append(all[:stoppedShown], fmt.Sprintf("%d more sources have stopped", more))
+		all = append(all[:stoppedShown], fmt.Sprintf("%d more sources have stopped or missed changes", more))
 	}
 	return all
+}
+
+// missedAdvice describes what a bucket's mirror or source has missed for good, and what resolves it.
+func (g *Group) missedAdvice(m *api.Missed) string {
+	effect := "its past is incomplete and may hold values that were purged"
+	if !m.Deletes.IsZero() {
+		effect = "it may keep keys that were deleted or purged"
+	}
+	bucket, _ := kv.BucketName(g.Stream)
+	accept := api.MetadataAcceptMissed + "=" + m.Time.Add(time.Second).UTC().Format(time.RFC3339)
+	return fmt.Sprintf("has missed changes between revisions %d and %d that the origin no longer has, so %s; "+
+		"create it again, or compare it with the origin and accept the loss: %s",
+		m.Seqs.First(), m.Seqs.Last(), effect, cli.Words("cleat", "kv", "edit", bucket, "--metadata", accept))
 }
 
 // copyAdvice returns what resolves a mirror or source that has stopped.

@@ -77,6 +77,8 @@ const (
 
 	FormatConditions = 12 // buckets accept atomic batches, which can check keys without writing them
 
+	FormatFeed = 13 // mirrors repeat the removals of their origins, and copies record what they have missed
+
 	FormatLocks = 13 // the state machine keeps locks and their queues
 )
 

@@ -174,8 +174,8 @@ func (c *Sender) consumesByList(bucket string) bool {
 }
 
 func (c *Sender) watchesRemovals(body []byte) bool {
-	var events api.RemovalEvents
-	return json.Unmarshal(body, &events) == nil && !slices.ContainsFunc(events.Erased, func(e api.Erased) bool {
+	var events struct{ Erased, Keys []struct{ Subject string } } // of api.RemovalEvents and api.FeedEvent
+	return json.Unmarshal(body, &events) == nil && !slices.ContainsFunc(append(events.Erased, events.Keys...), func(e struct{ Subject string }) bool {
 		return strings.HasPrefix(e.Subject, "$KV.") && !c.watches(subject.Token(e.Subject, 2), e.Subject)
 	})
 }

@@ -84,6 +84,7 @@ func (c *Consumer) notify(r storage.Reader, events []stream.Event) (wake bool) {
 		switch {
 		case e.Removed:
 			wake = c.machine.Removed(r, e.Seq, e.Subject) || wake
+			wake = e.Entry != 0 && c.machine.KeyRemoved(e.Entry, e.Visible) || wake
 		case e.Withdrawn:
 			c.machine.Withdrawn(e.Seq, e.PurgedBy)
 		default:
@@ -190,7 +191,7 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if c.closed || c.held || c.journal.broken || c.failed.Load() {
 		return d, true
 	}
-	if briefOnly && !c.machine.Brief(t.Reader) {
+	if briefOnly && (!c.machine.Brief(t.Reader) || !c.removals.Brief()) {
 		return d, false
 	}
 	if t.Interest = c.set.binds; c.machine.IsPull() {

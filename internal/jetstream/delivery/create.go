@@ -84,6 +84,10 @@ func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Rea
 		if c.pushWatcher && FailsOver(cfg) && consumer.IsWatcher(cfg) {
 			what.Watched = watched{s.group}
 		}
+		if cfg.FeedMode() != "" {
+			what.Replica.Uptime = time.Duration(now - s.changes.opened.Load())
+			what.Replica.Epoch, what.Replica.Branched = source.WatchEpoch()
+		}
 		c.removals = consumer.NewRemovalFeed(source.Removals(), &what)
 		m := consumer.New(r, what, nil, now)
 		m.Bind(&consumer.Turn{Interest: s.binds, Now: now})

@@ -137,6 +137,11 @@ func stateOf(c *Consumer) (one []watcherState) {
 		w.Config.Name, w.Readable = c.name, w.Config.Readable
 		w.Start, w.Delivered = c.machine.Progress()
 		w.Receipt = c.machine.Receipt()
+		if c.machine.HasFeed() {
+			// The next server may not have the feed, and would not know the position among the removals. The jump makes the
+			// client resume by itself.
+			w.Delivered.Consumer += sequenceJump
+		}
 		one = []watcherState{w}
 	})
 	return one

@@ -24,6 +24,7 @@ import (
 type bucketLog struct {
 	source atomic.Pointer[stream.Stream] // the replica that log belongs to
 	skips  atomic.Uint64
+	opened atomic.Int64 // when log was, by the scheduler's clock
 
 	mu     sync.Mutex
 	log    *changelog.Log // nil if there is no replica or the stream is not a bucket
@@ -50,6 +51,7 @@ func (s *Set) trackReplica() {
 	}
 	b.drop()
 	if _, bucket := kv.BucketName(s.group.Name()); bucket && source != nil {
+		b.opened.Store(s.sched.clock.now())
 		b.log = source.OpenChangeLog(s.svc.budget)
 		if s.svc.opts.ChangeLogBytes == 0 { // A configured change_log_size applies to unwatched buckets too.
 			b.log.ShortUntilWatched(s.logName(), unwatchedBytes)
@@ -112,18 +114,27 @@ func (b *bucketLog) drop() {
 func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) (spec consumer.Spec, refused *api.Error) {
 	spec = consumer.Spec{Config: *cfg, Start: consumer.StartOf(r, cfg)}
 	config := s.group.Config()
-	if !consumer.IsWatcher(cfg) || log == nil && !config.StrictResume() {
+	feed := log != nil && cfg.FeedMode() != "" // It reports a gap to its reader, so it is never refused.
+	if !feed && (!consumer.IsWatcher(cfg) || log == nil && !config.StrictResume()) {
 		return spec, nil
 	}
 	spec.FeedStart.Log = log
 	from := consumer.ResumePoint(r, log, cfg)
+	copies := feed && cfg.FeedMode() != api.FeedValues // A view reloads after a gap.
 	if from == 0 {
+		if copies {
+			spec.FeedStart.Salvage(r)
+		}
 		return spec, nil
 	}
-	from = max(from, config.FirstSeq)
-	spec.FeedStart = consumer.PlanResume(r, log, cfg, from)
+	if from = max(from, config.FirstSeq); feed {
+		from = max(from, min(cfg.FeedSince(), r.State().LastSeq)+1)
+	}
+	if spec.FeedStart = consumer.PlanResume(r, log, cfg, from); copies {
+		spec.FeedStart.Salvage(r)
+	}
 	spec.Start.Seq = min(spec.Start.Seq, max(from, spec.FeedStart.From))
-	if gap := spec.FeedStart.Skipped; gap != (consumer.Gap{}) && config.StrictResume() {
+	if gap := spec.FeedStart.Skipped; gap != (consumer.Gap{}) && config.StrictResume() && !feed {
 		refused = api.ErrInvalidPolicy.With(fmt.Sprintf(
 			"cannot resume at revision %d: changes before revision %d are no longer available and %s is %s; start a new watch",
 			gap.From, gap.Through+1, api.MetadataResume, api.ResumeStrict))

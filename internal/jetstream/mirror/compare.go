@@ -31,6 +31,21 @@ func (x *comparison) run() (evidence string, err error) {
 	if err := x.c.detach(waitScan); err != nil {
 		return "", err
 	}
+	if evidence, err = x.list(); evidence != "" || err != nil || len(x.suspects) == 0 {
+		return evidence, err
+	}
+	// A listing is not from one moment. It can show a key's old revision and lack the newest, because the key was
+	// compacted in between. Both are gone in a second listing, whereas a lost write differs in the same way again.
+	first := x.suspects
+	if evidence, err = x.list(); evidence != "" || err != nil {
+		return evidence, err
+	}
+	maps.DeleteFunc(x.suspects, func(key string, seq uint64) bool { return first[key] != seq })
+	return x.judgeSuspects()
+}
+
+// list reads the origin once, and sets x.suspects unless it finds direct evidence.
+func (x *comparison) list() (evidence string, err error) {
 	x.suspects, x.absent = make(map[string]uint64), make(map[string]uint64)
 	first := uint64(1)
 	if x.c.pruner == nil {
@@ -65,7 +80,7 @@ func (x *comparison) run() (evidence string, err error) {
 		maps.DeleteFunc(x.absent, func(_ string, seq uint64) bool { return !x.expected(now, seq) })
 		maps.Copy(x.suspects, x.absent)
 	}
-	return x.judgeSuspects()
+	return "", nil
 }
 
 // expected reports whether an origin that has neither a revision nor a successor of it counts as having lost it.
@@ -104,13 +119,19 @@ func (x *comparison) check(m *storage.Message) (evidence string, err error) {
 }
 
 func (x *comparison) judgeSuspects() (evidence string, err error) {
+	removed := make(map[uint64]bool) // After a message delete, the key's older revision is current again.
+	for _, e := range x.events {
+		for _, k := range e.Keys {
+			removed[k.Seq] = true
+		}
+	}
 	differing := 0
 	for _, seq := range x.suspects { // order: a count
 		own, _, err := x.target.Get(seq)
 		if err != nil {
 			return "", err
 		}
-		if !expires(&own) {
+		if !expires(&own) && !removed[seq] {
 			differing++
 		}
 	}

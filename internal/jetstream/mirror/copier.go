@@ -55,6 +55,7 @@ type copier struct {
 	units   assembler     // of a mirror
 	buf     []byte
 	read    chan error // the outcome of a pending read index; see localOrigin.state
+	feed    feed
 	resumption
 
 	mu struct {
@@ -65,6 +66,8 @@ type copier struct {
 		stored          struct{ group, seq uint64 } // the origin has nothing to copy up to seq; zero if unknown
 		err             *api.Error                  // why the origin cannot be read
 		refused         *api.Error                  // why the destination rejects the messages
+		returned        []api.KeyRemoval            // their proposal has failed
+		missed          *api.Missed                 // as of the latest gap that this copier has found
 	}
 }
 
@@ -82,8 +85,10 @@ func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
 	}
 	c.units.emit = c.proposeUnit
 	_, fromBucket := kv.BucketName(source.Name)
-	if _, bucket := kv.BucketName(to.stream.Name()); mirror && bucket && fromBucket && source.Consumer == nil {
-		c.pruner = &pruner{c: c, wake: make(chan struct{}, 1)}
+	if _, bucket := kv.BucketName(to.stream.Name()); bucket && fromBucket && source.Consumer == nil {
+		if c.feed.Mode = api.FeedMarkers; mirror {
+			c.feed.Mode, c.pruner = api.FeedRevisions, &pruner{c: c, wake: make(chan struct{}, 1)}
+		}
 	}
 	for i, filter := range c.filters {
 		m := mapping{filter: filter}
@@ -307,6 +312,7 @@ func (c *copier) settle(from originReader) {
 
 // takePage copies the messages of a page.
 func (c *copier) takePage(pg *page) {
+	c.takeEvents(pg)
 	now := time.Now()
 	for i := range pg.msgs {
 		m := &pg.msgs[i]
@@ -338,13 +344,15 @@ func (c *copier) takePage(pg *page) {
 	}
 	if len(c.units.held) == 0 {
 		c.pass(pg.through)
+		c.proposeRemovals(c.next)
+		c.recordPosition()
 	}
 }
 
-// skipped records that the origin no longer has the messages with sequences in [c.next, through]. One of them may have
-// been a delete marker, so the pruner must look for deleted keys that the mirror still holds.
+// skipped records that the origin has not sent the sequences in [c.next, through]. Without the feed, one of them may have
+// been a compacted delete marker, so the pruner must look for deleted keys that the mirror still holds.
 func (c *copier) skipped(through uint64) {
-	if c.next > 1 {
+	if c.noteMissed(through); c.next > 1 && !c.feed.live.Load() {
 		c.pruner.sawGap(through)
 	}
 }
@@ -446,8 +454,8 @@ func (c *copier) align(target *stream.Stream, from originReader) error {
 	}
 	c.units.reset(seq)
 	c.current = 0
-	if st := target.State(); st.Msgs > 0 && st.Msgs < st.LastSeq {
-		c.skipped(st.LastSeq) // Gaps are not recorded, so an earlier copier may have left one unchecked.
+	if st := target.State(); st.Msgs > 0 && st.Msgs < st.LastSeq && !c.feed.live.Load() {
+		c.pruner.sawGap(st.LastSeq) // An earlier copier may have ended with a comparison still due.
 	}
 	c.aligned, c.checked, c.pause = true, true, 0
 	return nil
@@ -504,6 +512,7 @@ func (c *copier) proposeUnit(msgs []storage.Message) {
 	mirrored := func(m *storage.Message) *stream.Mirrored {
 		return &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: m.Seq, Time: m.Time, Subject: c.subject(m), Header: m.Header, Data: m.Data}
 	}
+	c.proposeRemovals(msgs[0].Seq)
 	if len(msgs) == 1 || !c.to.svc.cluster.Understands(meta.FormatConsumers) {
 		for i := range msgs {
 			c.buf = stream.AppendMirrored(c.buf[:0], mirrored(&msgs[i]))
@@ -527,25 +536,32 @@ func (c *copier) pass(through uint64) {
 	}
 	c.skipped(through)
 	c.next = through + 1
-	if c.mirror {
-		c.buf = stream.AppendMirrored(c.buf[:0], &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: through})
-		c.offer(through)
+	if !c.mirror {
+		return
 	}
+	c.proposeRemovals(through)
+	c.buf = stream.AppendMirrored(c.buf[:0], &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: through})
+	c.offer(through)
 }
 
 // offer proposes the Raft command in c.buf. Once applied, the command records that the origin has been copied up to
 // sequence seq.
 func (c *copier) offer(seq uint64) {
 	c.prev = seq
-	size := len(c.buf)
-	c.mu.Lock()
-	c.mu.messages++
-	c.mu.bytes += size
-	c.mu.Unlock()
+	size := c.charge()
 	c.to.stream.Propose(c.buf, cluster.WaiterFunc(func(result any, err error) { c.proposalDone(result, err, size) }))
 	if cap(c.buf) > copyBufferMax {
 		c.buf = nil
 	}
+}
+
+// charge counts c.buf as in flight, and returns the size to pass to proposalDone.
+func (c *copier) charge() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.messages++
+	c.mu.bytes += len(c.buf)
+	return len(c.buf)
 }
 
 // subject returns the message's subject after applying the subject transform of the mirror or source, if any.
@@ -610,6 +626,7 @@ func (c *copier) describe(i *api.StreamSourceInfo) {
 		i.Active = time.Since(active)
 	}
 	c.describeLag(i)
+	c.describeMissed(i)
 	comparing, err := c.pruner.status()
 	if comparing {
 		i.Lag = max(i.Lag, 1) // A missed delete is a change that the mirror lacks.

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"slices"
 	"strconv"
@@ -30,6 +31,10 @@ type inflow struct {
 	behind uint64 // the pending count that came with the newest message
 	tail   uint64 // the newest message with a pending count of zero
 	idle   bool   // a heartbeat confirmed that the origin has nothing after end
+
+	fed        bool            // the consumer has confirmed the feed
+	events     []api.FeedEvent // that the copier has not taken
+	eventBytes int
 
 	answered   flowRequest // the previous answer, with the position that it acknowledged
 	answeredAt uint64      // deliveries before its request
@@ -88,7 +93,10 @@ func (f *inflow) take(subj, reply string, block, data []byte) {
 	if f.broken != nil {
 		return
 	}
-	if status, ok := header.CutStatus(block); ok && len(data) == 0 {
+	if status, ok := header.CutStatus(block); ok && reply == "" && !f.named && bytes.HasPrefix(status, []byte("100 "+api.RemovalsDescription)) {
+		f.takeEvent(data)
+		return
+	} else if ok && len(data) == 0 {
 		if bytes.HasPrefix(status, []byte("100 ")) {
 			f.control(reply, block)
 		} else {
@@ -123,6 +131,30 @@ func (f *inflow) take(subj, reply string, block, data []byte) {
 	f.msgs = append(f.msgs, storage.Message{
 		Seq: s.StreamSeq, Time: s.Time, Subject: subj, Header: bytes.Clone(block), Data: bytes.Clone(data),
 	})
+}
+
+// takeEvent handles an api.FeedEvent.
+func (f *inflow) takeEvent(body []byte) {
+	var e api.FeedEvent
+	switch f.eventBytes += len(body); {
+	case json.Unmarshal(body, &e) != nil || e.Seq != f.count+1:
+		f.broken = errInflowGap
+	case e.NewEpoch:
+		f.broken = errInflowEnded // The copier checks its origin before it continues.
+	case f.eventBytes > inflowBytesMax:
+		f.broken = errInflowFull
+	default:
+		f.count, f.fed, f.events = e.Seq, true, append(f.events, e)
+		if f.idle = e.Current; e.Current {
+			f.end, f.behind = max(f.end, e.Revision), 0
+		}
+	}
+}
+
+func (f *inflow) dropEvents(n int) {
+	if f.events = f.events[n:]; len(f.events) == 0 {
+		f.events, f.eventBytes = nil, 0
+	}
 }
 
 // control handles a flow control request or a heartbeat. It replies only on flow control subjects, so that the origin

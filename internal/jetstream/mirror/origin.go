@@ -12,6 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // originReader reads the stream that is mirrored or sourced: from a local replica, from a replica on another server, or
@@ -41,6 +43,10 @@ type page struct {
 
 	history     string // the id of the origin's history; "" if unknown
 	reconnected bool   // the page is empty, and the origin may have restarted since the previous one
+
+	// Only a page of the feed has these. Later pages repeat the events until taken is called.
+	events []api.FeedEvent
+	taken  func()
 }
 
 func bySeq(m storage.Message, seq uint64) int { return cmp.Compare(m.Seq, seq) }
@@ -55,6 +61,7 @@ const (
 type localOrigin struct {
 	*stream.Stream
 	detail detail
+	feed   *consumer.PageCursor // nil: only stored messages are read
 
 	// Only a copier's reader has these.
 	group  *cluster.Stream
@@ -97,6 +104,11 @@ func (o localOrigin) page(filters []string, from uint64) (page, error) {
 }
 
 func (o localOrigin) messages(filters []string, from uint64) (pg page, err error) {
+	if o.feed != nil && o.HasFeed() {
+		p, err := o.FeedPage(o.feed, filters, from)
+		return page{msgs: p.Msgs, through: p.Through, current: p.Event.Current,
+			events: []api.FeedEvent{p.Event}, taken: func() { o.feed.Removals = p.Next }}, err
+	}
 	last := o.State().LastSeq // Read first, because later messages belong to the next page.
 	for size := 0; len(pg.msgs) < pageMsgsMax && size < pageBytesMax; {
 		m, ok, err := o.next(filters, from)
@@ -163,6 +175,8 @@ type PageRequest struct {
 	KeysOnly bool `json:"keys_only,omitempty"` // a hint: the sequences are enough
 	NoValues bool `json:"no_values,omitempty"` // a hint: the values are not needed
 	State    bool `json:"state,omitempty"`     // with Time: also report the state, after a read index
+
+	Feed *consumer.PageCursor `json:"feed,omitempty"`
 }
 
 // PageResponse is the reply to a PageRequest.
@@ -173,14 +187,22 @@ type PageResponse struct {
 	Current  bool                 `json:"current,omitempty"` // see page; older servers leave it out
 	History  string               `json:"history,omitempty"` // likewise
 	State    *api.OriginState     `json:"state,omitempty"`
+
+	// Event confirms that the page is from the feed, and Removals is then the position for the next request.
+	Event    *api.FeedEvent          `json:"event,omitempty"`
+	Removals changelog.RemovalCursor `json:"removals,omitzero"`
 }
 
 func (o *remoteOrigin) page(filters []string, from uint64) (page, error) {
-	r, err := o.ask(&PageRequest{Filters: filters, From: from, KeysOnly: o.detail == sequencesOnly, NoValues: o.detail == withoutValues})
+	feed := o.copier.feedCursor()
+	r, err := o.ask(&PageRequest{Filters: filters, From: from, Feed: feed, KeysOnly: o.detail == sequencesOnly, NoValues: o.detail == withoutValues})
 	if err != nil {
 		return page{}, err
 	}
 	pg := page{through: r.Through, pending: r.Pending, history: r.History, current: r.Current || r.Pending == 0 && r.Through >= from}
+	if r.Event != nil && feed != nil {
+		pg.current, pg.events, pg.taken = r.Current, []api.FeedEvent{*r.Event}, func() { feed.Removals = r.Removals }
+	}
 	for _, m := range r.Messages {
 		pg.msgs = append(pg.msgs, storage.Message{Seq: m.Seq, Time: m.Time.UnixNano(), Subject: m.Subject, Header: m.Header, Data: m.Data})
 	}
@@ -247,7 +269,7 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 	var r PageResponse
 	var pg page
 	var err error
-	from := localOrigin{Stream: m}
+	from := localOrigin{Stream: m, feed: q.Feed}
 	switch {
 	case q.State:
 		if r.State = m.OriginState(); r.State == nil {
@@ -267,6 +289,10 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 	if err != nil {
 		return nil, err
 	}
+	if pg.taken != nil {
+		pg.taken()
+		r.Event, r.Removals = &pg.events[0], q.Feed.Removals
+	}
 	for _, m := range pg.msgs {
 		r.Messages = append(r.Messages, &api.StoredMessage{Subject: m.Subject, Seq: m.Seq, Header: m.Header, Data: m.Data, Time: time.Unix(0, m.Time).UTC()})
 	}
@@ -277,7 +303,7 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 func (c *copier) originOf(cs *cluster.Stream) (originReader, *api.Error) {
 	if m := cs.Machine(); m != nil {
 		c.far.Store(nil)
-		return localOrigin{Stream: m, group: cs, copier: c}, nil
+		return localOrigin{Stream: m, feed: c.feedCursor(), group: cs, copier: c}, nil
 	}
 	if c.to.svc.requests == nil {
 		return nil, api.ErrUnavailable // It is not open yet.

@@ -23,15 +23,16 @@ const (
 	pruneIdleMax = 15 * time.Second // longest wait for a replica of the origin to reach the mirror's position
 )
 
-// pruner removes the keys from a bucket's mirror that the origin bucket no longer has.
+// pruner removes the keys from a bucket's mirror that the origin bucket no longer has. It is the fallback for an
+// incomplete feed, and for origins without one.
 //
 // A delete normally reaches a mirror as a delete marker. If the origin compacted the marker away first, the mirror sees
 // only a gap in the sequences. After a gap, the pruner lists the origin's sequences, without values. A key whose newest
 // revision is not in that list was either deleted or overwritten. The pruner waits until the mirror has caught up, so
 // that any overwrite is copied, and then removes the keys that are still at the missing revision.
 //
-// The pruner repeats the comparison once after a delay, because an origin that is itself a mirror may not have pruned
-// its own keys the first time.
+// Without the feed, it repeats the comparison once after a delay, because an origin that is itself a mirror may not have
+// pruned its own keys the first time.
 type pruner struct {
 	c    *copier
 	wake chan struct{}
@@ -125,7 +126,7 @@ func (p *pruner) run() {
 		listed, more, err := p.compare(origin, limit)
 		pause := max(prunePause, pruneDuty*listed)
 		recheck = time.Time{}
-		if first {
+		if first && !p.c.feed.live.Load() {
 			recheck = time.Now().Add(pruneRecheck)
 		}
 		if err == nil {

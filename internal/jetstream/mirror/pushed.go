@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"sync"
@@ -112,12 +113,25 @@ func (o *pushedOrigin) page(_ []string, from uint64) (page, error) {
 	if o.mu.inflow.idle {
 		o.backoff = 0
 	}
-	pg := o.mu.inflow.page(from)
+	f := &o.mu.inflow
+	pg := f.page(from)
+	if f.fed {
+		n := len(f.events)
+		pg.events, pg.taken = f.events[:n:n], func() {
+			o.mu.Lock()
+			defer o.mu.Unlock()
+			f.dropEvents(n)
+		}
+	} else if o.asksForFeed() && o.origin != nil && o.origin.Feed && !o.durable && f.count == 0 && !f.idle {
+		pg.through = from - 1 // The first event may report a gap before the consumer's start.
+	}
 	if o.origin != nil {
 		pg.history = o.origin.History.ID
 	}
 	return pg, nil
 }
+
+func (o *pushedOrigin) asksForFeed() bool { return !o.keysOnly && o.c.feed.Mode != "" }
 
 func (o *pushedOrigin) state(start uint64) (*api.OriginState, error) {
 	if o.open || start == 0 {
@@ -396,6 +410,10 @@ func (o *pushedOrigin) config(from uint64, at *time.Time) *api.ConsumerConfig {
 	if d := o.c.to.svc.opts.Domain; d != "" {
 		cfg.Metadata[label+"domain"] = d
 	}
+	if o.asksForFeed() {
+		cfg.Metadata[api.MetadataRemovals] = string(o.c.feed.Mode)
+		cfg.Metadata[api.MetadataFeedSince] = strconv.FormatUint(o.c.feed.Since, 10)
+	}
 	if o.keysOnly {
 		cfg.Name, cfg.HeadersOnly, cfg.InactiveThreshold = cfg.Name+"_keys", true, keysAway
 	}
@@ -409,7 +427,7 @@ func (o *pushedOrigin) config(from uint64, at *time.Time) *api.ConsumerConfig {
 	switch {
 	case at != nil:
 		cfg.DeliverPolicy, cfg.OptStartTime = api.DeliverByStartTime, at
-	case from > 1:
+	case from > 1, o.asksForFeed() && o.c.feed.Since != math.MaxUint64:
 		cfg.DeliverPolicy, cfg.OptStartSeq = api.DeliverByStartSequence, from
 	}
 	if filters := source.Filters(); len(filters) > 1 {

@@ -44,7 +44,7 @@ func diverged(evidence string) *api.Error {
 
 // recheck makes the copier check its origin before it copies more.
 func (c *copier) recheck() {
-	c.aligned, c.checked, c.read = false, false, nil
+	c.aligned, c.checked, c.read, c.feed.placed = false, false, nil, false
 	c.pruner.caughtUp(c.group, 0) // The keys that the origin lacks may be lost writes.
 }
 
@@ -58,6 +58,7 @@ type copied struct {
 	stream.Followed
 	origin, seq uint64
 	newest      storage.Message // of a mirror; zero if it cannot be compared with the origin
+	events      []api.FeedEvent // what the origin's feed reports since then
 }
 
 func (c *copier) copiedInto(target *stream.Stream) (p copied, err error) {
@@ -84,6 +85,7 @@ func (c *copier) resume(target *stream.Stream, from originReader) (seq uint64, e
 		if start == 0 && p.seq > 0 {
 			start = p.seq + 1
 		}
+		c.probeFeed(&p, start)
 		if c.origin, err = from.state(start); err != nil {
 			return 0, err
 		}
@@ -102,6 +104,7 @@ func (c *copier) resume(target *stream.Stream, from originReader) (seq uint64, e
 		f.History = c.origin.History
 		outdated = outdated || p.History == nil || p.History.ID != f.History.ID
 	}
+	outdated = c.placeFeed(&p, seq, &f.Followed) || outdated
 	if c.follow = nil; outdated && c.records {
 		c.follow = f
 	}
@@ -178,7 +181,7 @@ func (c *copier) checkMirror(target *stream.Stream, from originReader, p *copied
 	proven := false
 	if comparable {
 		var err error
-		if proven, err = c.hasMessage(from, &p.newest); err != nil {
+		if proven, err = c.hasMessage(from, p); err != nil {
 			return err
 		}
 	}
@@ -207,8 +210,8 @@ func beyondBranch(h *api.History, branch, seq uint64) *api.Error {
 // stopWith stops the mirror, and records the evidence. If that fails, the next check tries again.
 func (c *copier) stopWith(p *copied, history, evidence string) error {
 	if c.records {
-		c.follow = &stream.Follow{Source: c.key, Origin: p.origin, Prev: p.seq, Seq: p.seq,
-			Followed: stream.Followed{History: p.History, Diverged: evidence, DivergedFrom: history}}
+		c.follow = &stream.Follow{Source: c.key, Origin: p.origin, Prev: p.seq, Seq: p.seq, Followed: p.Followed}
+		c.follow.Diverged, c.follow.DivergedFrom = evidence, history
 		c.record()
 	}
 	return c.stop(diverged(evidence))
@@ -228,9 +231,11 @@ func (c *copier) stop(why *api.Error) error {
 	return why
 }
 
-// hasMessage reports whether the origin still has a message of the mirror.
-func (c *copier) hasMessage(from originReader, own *storage.Message) (bool, error) {
-	switch pg, err := from.page(c.filters, own.Seq); {
+// hasMessage reports whether the origin still has the mirror's newest message. It also sets p.events.
+func (c *copier) hasMessage(from originReader, p *copied) (bool, error) {
+	own := &p.newest
+	pg, err := from.page(c.filters, own.Seq)
+	switch p.events = pg.events; {
 	case err != nil:
 		return false, err
 	case pg.reconnected:

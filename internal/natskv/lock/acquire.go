@@ -62,11 +62,8 @@ type contender struct {
 
 // open returns the state of a lock. It retries during a failover until a deadline, if that is not zero.
 func open(ctx context.Context, js natskv.API, bucket, key string, until time.Time, notify func(string)) (*state, error) {
-	if !kv.ValidKey(key) {
-		return nil, jetstream.ErrInvalidKey
-	}
-	if strings.Contains(key+".", "._cleat.") {
-		return nil, errInvalid.Errorf("invalid key %q: the token _cleat is reserved for the lock's own keys", key)
+	if err := checkKey(key); err != nil {
+		return nil, err
 	}
 	var s *state
 	retrying := func(err error) { notify(fmt.Sprintf("cannot open bucket %s yet, will retry: %v", bucket, err)) }
@@ -79,6 +76,16 @@ func open(ctx context.Context, js natskv.API, bucket, key string, until time.Tim
 		return err
 	})
 	return s, err
+}
+
+func checkKey(key string) error {
+	if !kv.ValidKey(key) {
+		return jetstream.ErrInvalidKey
+	}
+	if strings.Contains(key+".", "._cleat.") {
+		return errInvalid.Errorf("invalid key %q: the token _cleat is reserved for the lock's own keys", key)
+	}
+	return nil
 }
 
 // openBucket rejects a bucket that is a mirror, because a mirror may lag behind its origin.

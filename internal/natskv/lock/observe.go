@@ -1,7 +1,10 @@
 package lock
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -17,26 +20,67 @@ type Leader struct {
 
 // Observe calls fn with the current leader and with every change, until ctx is done or fn fails.
 func Observe(ctx context.Context, js natskv.API, bucket, key string, notify func(string), fn func(Leader) error) error {
-	s, err := open(ctx, js, bucket, key, time.Time{}, notify)
-	if err != nil {
+	if err := checkKey(key); err != nil {
 		return err
 	}
-	defer s.stop()
-	closed := js.Conn().StatusChanged(nats.CLOSED)
-	defer js.Conn().RemoveStatusListener(closed)
-	var shown *Leader
-	for {
-		var leader Leader
-		var expires <-chan time.Time
-		c, left := claimOf(s.value.Entry), time.Until(s.expiry())
-		if s.currentGuard().ID != c.id { // The two keys have separate watches, so the value may arrive before its guard.
-			left = time.Until(s.value.since.Add(c.ttl))
+	var b *natskv.Bucket
+	retrying := func(err error) { notify(fmt.Sprintf("cannot open bucket %s yet, will retry: %v", bucket, err)) }
+	if err := js.Persist(ctx, time.Time{}, retrying, func() (err error) {
+		b, err = openBucket(ctx, js, bucket)
+		return err
+	}); err != nil {
+		return err
+	}
+	return observe(ctx, b, key, fn)
+}
+
+func observe(ctx context.Context, b *natskv.Bucket, key string, fn func(Leader) error) error {
+	var watches sync.WaitGroup
+	defer watches.Wait()
+	watching, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	entries := make(chan *natskv.Entry)
+	send := func(e *natskv.Entry) {
+		if e != nil {
+			select {
+			case entries <- e:
+			case <-watching.Done():
+			}
 		}
-		switch {
-		case s.plain():
-			leader = Leader{string(s.value.Value), s.value.Revision}
-		case c.id != "" && left > 0:
-			leader, expires = Leader{string(s.value.Value), c.token}, time.After(left)
+	}
+	watches.Go(func() {
+		b.FollowView(watching, key, func(s *natskv.Snapshot, err error) {
+			if natskv.Denied(err) {
+				stop(err)
+			} else if err == nil {
+				send(cmp.Or(s.Keys[key], &natskv.Entry{Key: key}))
+			}
+		})
+		stop(nats.ErrConnectionClosed)
+	})
+	// Only an unleased lock needs its guard, which is a delete marker and so is in no view.
+	followGuard := sync.OnceFunc(func() {
+		watches.Go(func() {
+			b.Follow(watching, natskv.WatchOptions{Filter: key + "._cleat.*"}, func(e *natskv.Entry, _ error) { send(e) })
+		})
+	})
+	seen := map[string]sighting{key: {Entry: new(natskv.Entry)}, key + guardSuffix: {Entry: new(natskv.Entry)}}
+	var shown *Leader
+	var expires <-chan time.Time
+	for {
+		select {
+		case e := <-entries:
+			if old, ok := seen[e.Key]; ok && !old.Same(e) {
+				seen[e.Key] = sighting{e, time.Now()}
+			}
+		case <-expires:
+		case <-watching.Done():
+			return cmp.Or(ctx.Err(), context.Cause(watching))
+		}
+		leader, left := observedLeader(seen[key], seen[key+guardSuffix])
+		if expires = nil; left > 0 {
+			followGuard()
+			expires = time.After(left)
 		}
 		if shown == nil || leader != *shown {
 			shown = &leader
@@ -44,22 +88,21 @@ func Observe(ctx context.Context, js natskv.API, bucket, key string, notify func
 				return err
 			}
 		}
-		if s.interrupted {
-			expires = time.After(retryPause)
-		}
-		select {
-		case e := <-s.changes:
-			s.see(e)
-		case <-expires:
-		case err := <-s.denied:
-			return err
-		case <-closed:
-			return nats.ErrConnectionClosed
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		if s.interrupted {
-			_ = s.refresh(ctx) // A failure leaves interrupted set, so it is retried.
-		}
 	}
+}
+
+// observedLeader returns the holder of a lock. For an unleased lock, it also returns the time left without a renewal.
+func observedLeader(value, renewal sighting) (_ Leader, left time.Duration) {
+	c := claimOf(value.Entry)
+	if c.id == "" {
+		return Leader{string(value.Value), value.Revision}, 0
+	}
+	left = time.Until(value.since.Add(c.ttl)) // The value may arrive before its guard.
+	if g := guardOf(renewal.Entry); g.ID == c.id {
+		left = time.Until(renewal.since.Add(g.TTL))
+	}
+	if left <= 0 {
+		return Leader{}, 0
+	}
+	return Leader{string(value.Value), c.token}, left
 }

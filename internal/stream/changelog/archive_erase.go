@@ -17,6 +17,11 @@ const (
 	erasePageMax = 256  // keys listed at a time
 )
 
+// ErasureObserver is notified when a purge erases the retained values of a key up to a revision.
+type ErasureObserver interface {
+	Erased(subject string, seq uint64)
+}
+
 // erasure is an unfinished purge of retained values. Later log entries continue it, and readers treat all of its
 // records as erased meanwhile.
 type erasure struct {
@@ -81,7 +86,7 @@ func (w *Writer) advance(e *erasure) bool {
 
 // eraseKey erases records of the current key within the budget. It sets e.next to 0 when none are left.
 func (w *Writer) eraseKey(e *erasure) {
-	from := e.next
+	from, observer := e.next, w.Observer
 	e.next = 0
 	w.history(e.key, from, func(rec *Record) bool {
 		switch {
@@ -90,6 +95,10 @@ func (w *Writer) eraseKey(e *erasure) {
 		case w.eraseBudget == 0:
 			e.next = rec.Seq
 			return false
+		}
+		if observer != nil && !rec.Is(Erased|Marker) {
+			observer.Erased(e.key, rec.Seq)
+			observer = nil
 		}
 		w.eraseBudget--
 		w.rewrite(rec, cleared, (*Record).erase)

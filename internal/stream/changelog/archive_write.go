@@ -19,6 +19,8 @@ const trimMax = 8192
 // Writer changes an archive within one transaction of the engine.
 type Writer struct {
 	Archive
+	Observer ErasureObserver // may be nil
+
 	tx     storage.Tx
 	before *Window
 	buf    []byte

@@ -13,6 +13,7 @@ import (
 // values show whether they were set after the view was taken.
 func (l *Log) Freeze() *Log {
 	v := &Log{budget: l.budget, live: l, last: l.last, hole: l.hole, gapFrom: l.gapFrom, cut: l.cut, withdrawals: l.withdrawals}
+	v.removals = l.removals
 	v.orphanChanges.Store(l.orphanChanges.Load()) // Before the chunks, because an eviction drops their orphans last.
 	chunks := slices.Clone(*l.chunks.Load())
 	if n := len(chunks); n > 0 {

@@ -56,6 +56,7 @@ type Log struct {
 	withdrawals uint32 // counts the withdrawn entries
 
 	archived int64 // see SetArchived
+	removals recentRemovals
 
 	// The entries of one key are linked from newest to oldest, starting at the key's newest revision in the engine. For
 	// a key that is no longer in the engine but whose delete marker is still in the log, orphans holds the start of

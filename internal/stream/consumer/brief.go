@@ -9,6 +9,9 @@ const briefSpan = 2048
 // stream's lock. Any other turn must run on a frozen view.
 func (c *Consumer) Brief(r storage.Reader) bool {
 	s := &c.source
+	if c.events != nil && !s.feed.log.HasRemovals(c.events.unread(s.feed.log)) {
+		return false
+	}
 	return s.first == nil && s.cursor.brief(r) && (s.feed == nil || s.feed.brief())
 }
 

@@ -31,6 +31,8 @@ type Spec struct {
 	// Watched is set for an ordered push watcher, and Receipt if it continues at Delivered; see receipt.go.
 	Watched Watched
 	Receipt Receipt
+	// Replica is set if Config asks for the feed.
+	Replica Replica
 }
 
 // Consumer is the machine of one consumer, on the server that delivers for it. It has no lock: its
@@ -48,6 +50,7 @@ type Consumer struct {
 	start     Start
 
 	source  source
+	events  *events // nil unless it has asked for the feed
 	acks    *Acks
 	pulls   pulls
 	flow    flow
@@ -109,6 +112,7 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		c.source.hold(spec.First, now)
 		c.skipExpired(r, spec.Expired)
 	}
+	c.events = newEvents(r, &spec)
 	c.flow, c.pausing = newFlow(), c.paused(now)
 	c.receipt = receipt{Receipt: spec.Receipt, watched: spec.Watched}
 	c.Doubt() // The previous server may have failed before its last deliveries arrived.
@@ -454,6 +458,9 @@ func (c *Consumer) Update(r storage.Reader, cfg api.ConsumerConfig) {
 	}
 	c.cfg, c.deliverTo, c.updated = cfg, cfg.DeliverAddress(), true
 	c.source.setFilters(r, Filters(&cfg))
+	if c.events != nil && review {
+		c.source.feed.incomplete = true
+	}
 	c.bound = false // The deliver subject may be another one; the next turn looks.
 	c.pulls.max, c.groups = cfg.MaxWaiting, nil
 }

@@ -32,6 +32,14 @@ type feed struct {
 	skips      uint64 // times that the watcher may have missed changes
 	unreported Gap
 	holesFrom  uint64 // holes in the log before this revision are counted, or precede the watcher
+
+	// A copy also reads what is left in the archive below Window.Resume, because a compacted marker stays there longer
+	// than the revisions around it. Gaps before this revision are reported. It is 0 for other consumers.
+	salvageFrom uint64
+
+	// What the next api.FeedEvent reports.
+	incomplete bool
+	lost       Gap // without the holes, which the mirror reports itself
 }
 
 // Gap is a range of revisions that a watcher may have missed: it receives only those that are still stored. The zero
@@ -43,7 +51,8 @@ type Gap struct{ From, Through uint64 }
 func (s *source) follow(r storage.Reader, w *FeedStart, start Cursor) {
 	s.cursor = start
 	end := r.State().LastSeq + 1
-	f := &feed{log: w.Log, selector: changelog.Selector{Filters: s.cursor.filters, Since: end}, catchingUp: w.From != 0, holesFrom: end}
+	f := &feed{log: w.Log, selector: changelog.Selector{Filters: s.cursor.filters, Since: end}, catchingUp: w.From != 0, holesFrom: end,
+		salvageFrom: w.salvageFrom}
 	if w.From != 0 {
 		end = min(end, w.From)
 	}
@@ -51,7 +60,9 @@ func (s *source) follow(r storage.Reader, w *FeedStart, start Cursor) {
 	s.cursor.end, s.cursor.snap = end, min(s.cursor.snap, end-1)
 	s.cursor.Recount(r)
 	if w.Skipped != (Gap{}) {
-		f.skip(w.Skipped)
+		if f.skip(w.Skipped); !w.hole {
+			f.lost = w.Skipped
+		}
 	}
 	s.countFeed(r)
 }
@@ -61,7 +72,7 @@ func (s *source) countFeed(r storage.Reader) {
 	f := s.feed
 	n, first, inside := f.log.At(r).Count(r, &f.selector, f.next)
 	if f.archived, f.plan = false, (changelog.Plan{}); !inside {
-		if a := changelog.OpenArchive(r); a != nil {
+		if a := f.openArchive(r); a != nil {
 			n, first, inside = a.Count(f.selector.Filters, f.next)
 			f.archived = inside
 		}
@@ -145,10 +156,24 @@ func (f *feed) countHole(log *changelog.Log) {
 	}
 }
 
+// openArchive is changelog.OpenArchive for reading from f.next.
+func (f *feed) openArchive(r storage.Reader) *changelog.Archive {
+	a := changelog.OpenArchive(r)
+	if a == nil || f.salvageFrom == 0 {
+		return a
+	}
+	if from, end := max(f.next, f.salvageFrom), min(a.Resume, f.log.At(r).Floor()); from < end {
+		f.skip(Gap{from, end - 1})
+		f.lost, f.salvageFrom = f.lost.union(Gap{from, end - 1}), end
+	}
+	a.Resume = 0
+	return a
+}
+
 // seekArchive returns the feed's next change from the archive of retained revisions on disk. It is used for a position
 // that is older than the in-memory change log. inside is false if the position is older than the archive too.
 func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
-	a := changelog.OpenArchive(r)
+	a := f.openArchive(r)
 	if a == nil {
 		return m, false
 	}
@@ -188,18 +213,24 @@ func (s *source) leaveWindow(r storage.Reader, lost bool) {
 // reads from the storage engine instead of the change log.
 func (s *source) lose() {
 	if f := s.feed; f.catchingUp {
-		f.skip(Gap{s.cursor.next, s.cursor.end - 1})
+		gap := Gap{s.cursor.next, s.cursor.end - 1}
+		f.skip(gap)
+		f.lost = f.lost.union(gap)
 	}
 }
 
 func (f *feed) skip(g Gap) {
-	f.catchingUp = false
 	if f.unreported == (Gap{}) {
 		f.skips++
-		f.unreported = g
-		return
 	}
-	f.unreported = Gap{min(f.unreported.From, g.From), max(f.unreported.Through, g.Through)}
+	f.catchingUp, f.incomplete, f.unreported = false, true, f.unreported.union(g)
+}
+
+func (g Gap) union(other Gap) Gap {
+	if g == (Gap{}) {
+		return other
+	}
+	return Gap{min(g.From, other.From), max(g.Through, other.Through)}
 }
 
 // takeGap returns the range skipped since the last call.
@@ -264,10 +295,21 @@ type FeedStart struct {
 	Log     *changelog.Log // nil: the consumer reads the engine only
 	From    uint64         // of a resume: the first revision to read from the log; 0: the first one stored from now on
 	Skipped Gap            // of a resume: the range that may be incomplete
+	hole    bool           // Skipped is a range that this mirror has never received
+
+	salvageFrom uint64 // see feed
+}
+
+// Salvage makes the feed of a copy deliver everything that the archive has, even within a gap.
+func (w *FeedStart) Salvage(r storage.Reader) {
+	if w.salvageFrom = max(w.From, 1); w.Skipped != (Gap{}) && changelog.OpenArchive(r) != nil {
+		w.From = w.Skipped.From
+	}
 }
 
 // IsWatcher reports whether an unreplicated consumer is a client's watcher, which receives every change from the change
-// log. The consumers that feed mirrors and sources are not watchers: they copy only the messages that are still stored.
+// log. The consumers that feed mirrors and sources are not watchers: they copy only the messages that are still stored,
+// unless they ask for the feed.
 func IsWatcher(cfg *api.ConsumerConfig) bool {
 	return cfg.AckPolicy == api.AckNone && !cfg.Direct && !cfg.Sourcing
 }
@@ -318,7 +360,7 @@ func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, f
 	}
 	if intact(r, from, w.From) {
 		if log != nil && log.Hole() >= from {
-			w.Skipped = Gap{from, log.Hole()}
+			w.Skipped, w.hole = Gap{from, log.Hole()}, true
 		}
 		return w
 	}

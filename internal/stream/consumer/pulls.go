@@ -343,6 +343,9 @@ const (
 
 // EndPulls ends all waiting requests.
 func (c *Consumer) EndPulls(t *Turn, why string) {
+	if c.events != nil && why == EndDeleted { // A reader of the feed does not poll, so it needs the status too.
+		t.status(c.deliverTo, why, nil)
+	}
 	for _, w := range c.pulls.list {
 		if why == EndShutdown {
 			t.status(w.Reply, why, w)

@@ -117,6 +117,9 @@ func (c *Consumer) servePush(t *Turn) {
 	}
 	for t.room() && !c.flow.stalled() {
 		d, ok := c.peek(t)
+		if c.events != nil && t.Err == nil {
+			c.report(t) // After peek, which may find a gap.
+		}
 		if !ok {
 			if c.cfg.AckPolicy == api.AckFlowControl && c.Throttled() && c.flow.outstanding > 0 {
 				c.askFlow(t) // The limit may have dropped since the last delivery, and only a reply acknowledges.
@@ -127,11 +130,16 @@ func (c *Consumer) servePush(t *Turn) {
 		c.receipt.Last, c.receipt.doubt = d.msg.Seq, false
 		size := c.send(d, c.deliverTo, c.cfg.DeliverGroup, "", t)
 		c.putOffHeartbeat(t.Now)
-		if c.cfg.FlowControl {
-			c.flow.outstanding += size
-			if c.flow.outstanding > c.flow.window/2 || c.cfg.AckPolicy == api.AckFlowControl && c.acks.Full() {
-				c.askFlow(t)
-			}
+		c.countFlow(t, size)
+	}
+}
+
+// countFlow charges a delivery to flow control.
+func (c *Consumer) countFlow(t *Turn, size int) {
+	if c.cfg.FlowControl {
+		c.flow.outstanding += size
+		if c.flow.outstanding > c.flow.window/2 || c.cfg.AckPolicy == api.AckFlowControl && c.acks.Full() {
+			c.askFlow(t)
 		}
 	}
 }

@@ -13,8 +13,8 @@ import (
 )
 
 // A key can disappear from the origin without a delete marker or a sequence gap, when it expires or the stream is
-// purged. The pruner therefore polls the origin's stream info. LastSeq minus Msgs is the number of messages that the
-// origin has ever removed, so the mirror needs to be compared with the origin only when that number changes.
+// purged. If the origin has no feed, the pruner therefore polls its stream info. LastSeq minus Msgs is the number of
+// messages that the origin has ever removed, so a comparison is needed only when that number changes.
 const (
 	pollMin   = 2 * time.Second // while keys may be expiring
 	pollMax   = time.Minute
@@ -31,7 +31,7 @@ type removalPoll struct {
 // pollRemovals schedules a search for deleted keys if the origin has removed messages that the mirror may still hold.
 func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
 	now, target := time.Now(), p.c.to.stream.Machine()
-	if poll.answered.IsZero() || current == 0 || target == nil || target.State().Msgs == 0 || p.c.hasError() {
+	if poll.answered.IsZero() || p.c.feed.live.Load() || current == 0 || target == nil || target.State().Msgs == 0 || p.c.hasError() {
 		poll.next, poll.answered = now.Add(pollMin), now
 	}
 	if now.Before(poll.next) {
