@@ -32,7 +32,8 @@ type UpdateOption interface {
 }
 
 // TTL is how long a written key lives, or how long a lock or a registration outlives its last renewal (10 s by
-// default). It is at least one second. A TTL on a key needs a bucket with a LimitMarkerTTL.
+// default). It is at least one second. A TTL on a key needs a bucket with a LimitMarkerTTL. If the bucket has a
+// retention window and no TTL of its own, the first such write sets that to one second.
 type TTL time.Duration
 
 func (t TTL) apply(s *settings) { s.ttl, s.hasTTL = time.Duration(t), true }

@@ -169,8 +169,25 @@ func (b *Bucket) last(ctx context.Context, key string) (e *natskv.Entry, err err
 	return e, err
 }
 
-// commit sends a transaction, and repeats it only while it is certain to have had no effect.
-func (b *Bucket) commit(ctx context.Context, ops []natskv.Op) (revision uint64, err error) {
+// commit sends a transaction. If that is refused for a TTL, it enables per-key TTLs where it may, and sends it again.
+func (b *Bucket) commit(ctx context.Context, ops []natskv.Op) (uint64, error) {
+	revision, refusal := b.send(ctx, ops)
+	if !natskv.HasCode(refusal, api.ErrTTLDisabled.ErrCode) {
+		return revision, refusal
+	}
+	var enabled bool
+	err := b.persist(ctx, func() (err error) {
+		enabled, err = b.core.EnableKeyTTLs(ctx)
+		return err
+	})
+	if !enabled {
+		return 0, cmp.Or(err, fmt.Errorf("%w; to enable it, run: cleat kv edit %s --marker-ttl 1s", refusal, b.core.Name))
+	}
+	return b.send(ctx, ops)
+}
+
+// send sends a transaction, and repeats it only while it is certain to have had no effect.
+func (b *Bucket) send(ctx context.Context, ops []natskv.Op) (revision uint64, err error) {
 	var unknown error
 	err = b.persist(ctx, func() (err error) {
 		failover, reconnects := b.api.Attempt(), b.api.Conn().Stats().Reconnects

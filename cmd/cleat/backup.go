@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime/debug"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -61,14 +62,32 @@ A target is a directory or s3://bucket/prefix. S3 targets use the environment an
 	b.addOutputFlag(cmd)
 	cmd.AddCommand(b.createCommand(), b.listCommand(), b.verifyCommand(), b.pruneCommand(), b.restoreCommand())
 	for _, sub := range cmd.Commands() {
-		sub.Flags().StringVar(&b.target.Endpoint, "endpoint", "", "the `URL` of an S3-compatible server (default: $AWS_ENDPOINT_URL)")
-		sub.Flags().BoolVar(&b.target.Unsigned, "no-sign-request", false, "access S3 without credentials")
+		b.addTargetFlags(sub)
 		if name := sub.Name(); name == "create" || name == "prune" {
 			sub.Flags().StringVar(&b.target.SSE, "sse", "", "ask S3 for this server-side encryption `METHOD`: AES256 or aws:kms")
 			sub.Flags().StringVar(&b.target.KMSKey, "sse-kms-key-id", "", "ask S3 to encrypt with this KMS `KEY`")
 		}
 	}
 	return cmd
+}
+
+func (b *backupCommand) addTargetFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&b.target.Endpoint, "endpoint", "", "the `URL` of an S3-compatible server (default: $AWS_ENDPOINT_URL)")
+	cmd.Flags().BoolVar(&b.target.Unsigned, "no-sign-request", false, "access S3 without credentials")
+}
+
+// accessFlags returns the given flags that a suggested command needs to read the same target.
+func (b *backupCommand) accessFlags() (flags []string) {
+	if b.target.Endpoint != "" {
+		flags = append(flags, "--endpoint", b.target.Endpoint)
+	}
+	if b.target.Unsigned {
+		flags = append(flags, "--no-sign-request")
+	}
+	for _, path := range b.identities {
+		flags = append(flags, "--identity", path)
+	}
+	return flags
 }
 
 func (b *backupCommand) addIdentityFlag(cmd *cobra.Command, usage string) {
@@ -80,15 +99,8 @@ func (b *backupCommand) open(location string) (*backup.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	store := &backup.Store{Target: target, RestoreCommand: []string{"cleat", "backup", "restore", location}}
-	if b.target.Endpoint != "" {
-		store.RestoreCommand = append(store.RestoreCommand, "--endpoint", b.target.Endpoint)
-	}
-	if b.target.Unsigned {
-		store.RestoreCommand = append(store.RestoreCommand, "--no-sign-request")
-	}
+	store := &backup.Store{Target: target, RestoreCommand: append([]string{"cleat", "backup", "restore", location}, b.accessFlags()...)}
 	for _, path := range b.identities {
-		store.RestoreCommand = append(store.RestoreCommand, "--identity", path)
 		if err := store.AddIdentities(path); err != nil {
 			return nil, err
 		}
@@ -426,6 +438,7 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 		}
 		o.Streams = append(o.Streams, streamNames(buckets)...)
 		return b.online(cmd, func(ctx context.Context, r *clientRun) error {
+			o.RollbackFlags = slices.Concat([]string{"--from-backup", args[0]}, b.accessFlags(), r.Target.Flags)
 			store.RestoreCommand = append(store.RestoreCommand, r.Target.Flags...)
 			if o.Replicas > 0 {
 				store.RestoreCommand = append(store.RestoreCommand, "--replicas", strconv.Itoa(o.Replicas))

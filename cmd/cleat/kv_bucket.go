@@ -19,6 +19,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // bucketFlags are the configuration flags of add and edit.
@@ -273,11 +274,14 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 }
 
 func (k *kvCommand) editCommand() *cobra.Command {
+	var dry bool
 	b := new(bucketFlags)
 	cmd := &cobra.Command{
 		Use:   "edit <bucket>",
 		Short: "Change a bucket's configuration",
-		Long:  "Changes the settings of a bucket that the flags name. All other settings stay as they are.",
+		Long: `Changes the settings of a bucket that the flags name. All other settings stay as they are.
+
+It warns if the change discards data, as a shorter TTL, history or retention window does. To see that first, add --dry-run.`,
 		Example: `  cleat kv edit CONFIG --history 10
   cleat kv edit CACHE --ttl 1h --dry-run`,
 		Args:              bucketArgs(b),
@@ -289,8 +293,10 @@ func (k *kvCommand) editCommand() *cobra.Command {
 			}
 			var info *jetstream.StreamInfo
 			var cfg jetstream.StreamConfig
+			var preview *editRecord
 			err = r.API().EditBucket(ctx, args[0], func(current *jetstream.StreamInfo) (_ jetstream.StreamConfig, err error) {
 				info = current
+				old := natskv.ConfigOf(&info.Config)
 				if info.Config.Sources, err = withoutSources(info.Config.Sources, b.noSources); err != nil {
 					return cfg, err
 				}
@@ -299,10 +305,19 @@ func (k *kvCommand) editCommand() *cobra.Command {
 					// Without the server's metadata, the update inherits a setting that was added since it read the bucket.
 					cfg.Metadata = api.WithoutServerMetadata(cfg.Metadata)
 				}
-				return cfg, nil
+				if preview, err = r.previewEdit(ctx, args[0], old, natskv.ConfigOf(&cfg)); err == nil && dry {
+					err = errDryRun
+				}
+				return cfg, err
 			})
-			if err != nil {
+			if err != nil && !errors.Is(err, errDryRun) {
 				return kvclient.Explain(err, args[0], "")
+			}
+			for _, warning := range preview.Warnings {
+				note("warning: " + warning)
+			}
+			if dry {
+				return r.showEdit(preview)
 			}
 			r.warnOfMarkerTTL(b, &cfg)
 			if b.noMirror {
@@ -314,6 +329,7 @@ func (k *kvCommand) editCommand() *cobra.Command {
 		}),
 	}
 	b.addFlags(cmd.Flags())
+	cmd.Flags().BoolVar(&dry, "dry-run", false, "show the changes and the data that they would discard, without making them")
 	cmd.Flags().BoolVar(&b.noMirror, "no-mirror", false, "remove the bucket's mirror configuration")
 	cmd.Flags().StringArrayVar(&b.noSources, "no-source", nil, "stop copying from this `BUCKET`, and keep the copied keys; may be repeated")
 	register(cmd, "source", k.completeBuckets)

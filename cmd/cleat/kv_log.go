@@ -2,8 +2,14 @@ package main
 
 import (
 	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/jedib0t/go-pretty/v6/text"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -33,6 +39,8 @@ func newLogCommand(k *kvCommand) *cobra.Command {
 		Long: `Lists the changes to the keys of a bucket, oldest first. Pass a revision or a time from it to --at or to rollback --to:
 either selects the state after that change.
 
+Stream purges and edits of the settings have no revision. With -o, they are printed on standard error.
+
 Only a bucket with a retention window (--retain) keeps every change, and only an audited one (--audit) records writers.`,
 		Example: `  cleat kv log CONFIG 'app.>' --since '1h ago'
   cleat kv log CONFIG --limit 20`,
@@ -57,7 +65,10 @@ func (r *clientRun) log(ctx context.Context, bucket, filter string, o kvclient.C
 	}
 	var cutoff time.Time
 	o.OnCutoff = func(start time.Time) { cutoff = start }
-	out := logOutput{r: r, bucket: bucket, list: cli.NewListWriter[logRecord](r.out)}
+	out := logOutput{r: r, bucket: bucket, list: cli.NewListWriter[logRecord](r.out), limit: limit}
+	if out.events, err = o.Events(ctx, b, filter); err != nil {
+		note("warning: stream purges and edits are not listed: " + err.Error())
+	}
 	if limit > 0 {
 		err = r.LastChanges(ctx, b, filter, o, limit, out.add)
 	} else {
@@ -65,6 +76,9 @@ func (r *clientRun) log(ctx context.Context, bucket, filter string, o kvclient.C
 	}
 	if err == nil {
 		err = out.close()
+	}
+	if err == nil && b.Info.Config.Mirror == nil {
+		out.noteUndo(b.Retains())
 	}
 	switch promised := b.Info.TimeStamp.Add(-b.Retention()); {
 	case err != nil:
@@ -88,43 +102,103 @@ type logOutput struct {
 	list   *cli.ListWriter[logRecord]
 	part   []logRecord
 	first  time.Time // of the first change
+
+	events []api.BucketEvent // not yet listed
+	limit  int               // of the changes; 0 for none
+	listed int
+
+	lastPurge, lastTTL *api.BucketEvent
 }
 
 func (o *logOutput) add(e *kvclient.Entry) error {
-	if o.first.IsZero() {
+	if o.listed++; o.first.IsZero() {
 		o.first = e.Created()
 	}
-	o.part = append(o.part, logRecord{o.bucket, e.Key(), e.Revision(), operation(e), e.Created().UTC(), e.Writer, e.Message, e.Erased})
-	if len(o.part) < logPartMax {
+	o.addEvents(e.Revision())
+	c := logRecord{o.bucket, e.Key(), e.Revision(), operation(e), e.Created().UTC(), e.Writer, e.Message, e.Erased}
+	if o.part = append(o.part, c); len(o.part) < logPartMax {
 		return nil
 	}
 	return o.flush()
 }
 
+// addEvents lists the purges and edits that precede a revision, as records without a revision.
+func (o *logOutput) addEvents(before uint64) {
+	for ; len(o.events) > 0 && o.events[0].After < before; o.events = o.events[1:] {
+		e := &o.events[0]
+		c := logRecord{Operation: e.Operation, Created: e.Time, Writer: e.Writer, Message: strings.Join(project(e.Changes, api.SettingChange.String), ", ")}
+		if e.Operation == api.EventPurge {
+			c.Key, o.lastPurge = e.Keys(), e
+		} else if _, ok := e.ShortenedTTL(); ok {
+			o.lastTTL = e
+		}
+		if e.Partial {
+			c.Message = "some revisions"
+		}
+		o.part = append(o.part, c)
+	}
+}
+
+func (c logRecord) isEvent() bool { return c.Revision == 0 }
+
+// cutOff reports whether a time precedes the changes that --limit has selected.
+func (o *logOutput) cutOff(t time.Time) bool { return o.listed == o.limit && t.Before(o.first) }
+
 func (o *logOutput) flush() error {
-	part := o.part
-	if o.part = part[:0]; len(part) == 0 || o.r.out.Structured() {
-		return o.list.Write(part)
+	part := slices.DeleteFunc(o.part, func(c logRecord) bool { return c.isEvent() && o.cutOff(c.Created) })
+	o.part = part[:0]
+	for _, c := range part {
+		if c.isEvent() && o.r.out.Structured() { // Scripts expect every record to have a key and a revision.
+			what := strings.TrimSpace(c.Key + " " + c.Message)
+			note(fmt.Sprintf("%s at %s by %s: %s", c.Operation, c.Created.Format(time.RFC3339Nano), writerText(c.Writer), what))
+		}
+	}
+	if len(part) == 0 || o.r.out.Structured() {
+		return o.list.Write(slices.DeleteFunc(part, logRecord.isEvent))
 	}
 	t := o.r.style.NewTable("Changes to "+o.bucket, "Revision", "Time", "Op", "Key", "Writer", "Message")
+	t.SetColumnConfigs([]table.ColumnConfig{{Number: 1, Align: text.AlignRight}})
 	for _, c := range part {
 		if c.Erased {
 			c.Operation += " (erased)"
 		}
-		t.AppendRow([]any{c.Revision, cli.Time(c.Created), c.Operation, c.Key, writerText(c.Writer), c.Message})
+		row := []any{c.Revision, cli.Time(c.Created), c.Operation, c.Key, writerText(c.Writer), c.Message}
+		if c.isEvent() {
+			row[0] = ""
+		}
+		t.AppendRow(row)
 	}
 	cli.Render(o.r.out, t)
 	return o.r.out.Flush()
 }
 
 func (o *logOutput) close() error {
+	o.addEvents(math.MaxUint64)
+	empty := o.listed+len(o.part) == 0
 	switch err := o.flush(); {
 	case err != nil:
 		return err
 	case o.r.out.Structured():
 		return o.list.Close()
-	case o.first.IsZero():
+	case empty:
 		o.r.out.Printf("No changes found\n")
 	}
 	return o.r.out.Flush()
+}
+
+// noteUndo prints the commands that undo the last listed purge and TTL. The times in the table would not do, because
+// they stand for the end of their second.
+func (o *logOutput) noteUndo(retains bool) {
+	undo := func(e *api.BucketEvent, what string, inWindow bool) {
+		if e == nil || o.cutOff(e.Time) {
+			return
+		}
+		words := kvclient.RollbackCommand(o.bucket, e.Keys(), e.Before().Format(time.RFC3339Nano))
+		if !inWindow {
+			words = append(words, "--from-backup", "TARGET")
+		}
+		note("to return to the moment before " + what + ": " + o.r.Target.Command(words...))
+	}
+	undo(o.lastTTL, "the TTL was shortened", retains)
+	undo(o.lastPurge, "the last stream purge", false)
 }

@@ -159,11 +159,15 @@ func nameAt(bucket string, at *kvclient.Moment) string {
 func newRollbackCommand(k *kvCommand) *cobra.Command {
 	var to kvclient.Moment
 	var force, dry bool
+	var source backupSource
 	cmd := &cobra.Command{
 		Use:   "rollback <bucket> [filter] --to TIME|REVISION",
 		Short: "Return keys to an earlier state, after a preview of the changes",
 		Long: `Returns the keys of a bucket, or those that match the filter, to their state at a moment of the retention window
 (see kv add --retain). It previews the changes and asks for confirmation.
+
+With --from-backup, it reads that state from a backup instead. That needs no retention window, and also brings back
+values that were purged.
 
 A rollback writes new revisions, so watchers follow and revisions never go backward. It skips keys whose earlier value
 has expired or was purged, ephemeral keys, and keys that belong to a lease or a lock.
@@ -171,18 +175,19 @@ has expired or was purged, ephemeral keys, and keys that belong to a lease or a 
 Up to 1,000 changes are one transaction, which fails if any of its keys changed after the preview. A larger rollback is
 a series of transactions. If it is interrupted, run it again to make the remaining changes.`,
 		Example: `  cleat kv rollback CONFIG --to '10m ago'
-  cleat kv rollback CONFIG 'app.>' --to 1042 --dry-run`,
+  cleat kv rollback CONFIG 'app.>' --to 1042 --dry-run
+  cleat kv rollback CONFIG --to '2h ago' --from-backup s3://backups/prod`,
 		Args:              cli.Args("<bucket> [filter]"),
 		ValidArgsFunction: k.completeKey,
-		PreRunE: func(*cobra.Command, []string) error {
+		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			if !to.Given() {
 				return cli.Usagef("--to is required: a revision, or %s", cli.TimeForms)
 			}
-			return nil
+			return source.check(cmd)
 		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			past, filter := kvclient.Past{Client: r.Client, Bucket: args[0], At: &to}, patternOf(args)
-			plan, err := past.PlanRollback(ctx, filter)
+			plan, err := source.plan(ctx, r, past, filter)
 			if err != nil {
 				return err
 			}
@@ -193,17 +198,18 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 			if dry || len(plan.Changes) == 0 {
 				return reportImport(r, past.Bucket, plan.Changes, nil)
 			}
-			question := fmt.Sprintf("Roll back %s of bucket %s to %s?", cli.Plural(len(plan.Changes), "key"), past.Bucket, &to)
+			question := fmt.Sprintf("Roll back %s of bucket %s to %s?", cli.Plural(len(plan.Changes), "key"), past.Bucket, cmp.Or(source.moment, to.String()))
 			if err := r.confirm(ctx, force, question, "Skipping rollback"); err != nil {
 				return err
 			}
-			return rollBack(ctx, r, past, filter, plan)
+			return rollBack(ctx, r, past, filter, plan, source.flags())
 		}),
 	}
 	f := cmd.Flags()
 	f.Var(&to, "to", "the state to return to: a revision, or "+cli.TimeForms)
 	f.BoolVarP(&force, "force", "f", false, "act without confirmation")
 	f.BoolVar(&dry, "dry-run", false, "preview the changes without making them")
+	source.addFlags(cmd)
 	return cmd
 }
 
@@ -219,6 +225,9 @@ func showRollback(r *clientRun, plan *kvclient.Rollback) {
 	}
 	for _, s := range plan.Skipped {
 		fmt.Fprintf(cli.Stderr, "cleat: skipping %s: %s\n", s.Key, s.Reason)
+	}
+	for _, hint := range plan.Hints {
+		note(r.Target.Suggest(hint))
 	}
 	if keys, ttl := plan.TTLsExtended(); len(keys) > 0 {
 		note(fmt.Sprintf("warning: the bucket's marker TTL extends the TTL of these keys to %s: %s", shortDuration(ttl), strings.Join(firstLines(keys), ", ")))
@@ -238,12 +247,13 @@ func checkRollback(plan *kvclient.Rollback, bucket, filter string) error {
 	return nil
 }
 
-// rollBack applies a plan that restores keys to their past values, and prints the changes that were made.
-func rollBack(ctx context.Context, r *clientRun, past kvclient.Past, filter string, plan *kvclient.Rollback) error {
+// rollBack applies a plan that restores keys to their past values, and prints the changes that were made. source
+// holds the flags that select a backup.
+func rollBack(ctx context.Context, r *clientRun, past kvclient.Past, filter string, plan *kvclient.Rollback, source []string) error {
 	results, err := past.Roll(ctx, plan)
 	reportErr := reportImport(r, past.Bucket, plan.Changes[:len(results)], results)
 	if err != nil {
-		again := []string{"cleat", "kv", "rollback", past.Bucket, filter, "--to", past.At.String()}
+		again := append([]string{"cleat", "kv", "rollback", past.Bucket, filter, "--to", past.At.String()}, source...)
 		if r.Message != "" {
 			again = append(again, "--message", r.Message)
 		}

@@ -105,6 +105,9 @@ type StreamInfoRequest struct {
 	DeletedDetails bool   `json:"deleted_details,omitempty"`
 	SubjectsFilter string `json:"subjects_filter,omitempty"`
 	KeyCounts      bool   `json:"key_counts,omitempty"` // cleat only; asks for StreamInfo.KeyCounts
+
+	// Events asks for the events that concern SubjectsFilter, instead of its subjects. Servers before 0.6 refuse it.
+	Events bool `json:"cleat_events,omitempty"`
 }
 
 // HeaderGettable asks a STREAM.INFO which keys of the bucket the user may get; any value will do. The reply has the same header
@@ -116,6 +119,7 @@ type StreamInfoResponse struct {
 	Header
 	Page
 	*StreamInfo
+	Events []BucketEvent `json:"cleat_events,omitempty"`
 }
 
 // SuccessResponse answers the calls that only succeed or fail.

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"math"
 	"strconv"
 	"strings"
@@ -52,6 +53,17 @@ func (c *StreamConfig) RetainBytes() uint64 {
 		return math.MaxInt64
 	}
 	return retainBytesDefault
+}
+
+// MemoryRetainBytes returns the default size bound of a new memory bucket's window: the bucket's own size limit, but at
+// most a share of the memory that its server and account have for buckets. memory is 0 if that is unknown.
+func (c *StreamConfig) MemoryRetainBytes(memory int64) int64 {
+	const share, unknownMemory = 32, 2 << 30
+	bound := min(cmp.Or(memory, unknownMemory)/share, retainBytesDefault)
+	if c.MaxBytes > 0 {
+		bound = min(bound, c.MaxBytes)
+	}
+	return max(bound, 1)
 }
 
 func (c *StreamConfig) checkRetain(bool) *Error {
@@ -123,7 +135,7 @@ type PastEntry struct {
 	Deleted bool          `json:"deleted,omitempty"` // the entry is a delete marker
 	Leased  bool          `json:"leased,omitempty"`  // it belongs to a lease, a session or a lock
 	Erased  bool          `json:"erased,omitempty"`  // a purge has erased the value
-	Expired bool          `json:"expired,omitempty"` // its TTL has ended since
+	Expired bool          `json:"expired,omitempty"` // its own TTL, or the bucket's current one, has ended
 	TTL     time.Duration `json:"ttl,omitempty"`     // remaining per-key TTL; -1: it never expires
 
 	// Only a list of changes has these fields.
@@ -131,6 +143,19 @@ type PastEntry struct {
 	Writer     *Writer `json:"writer,omitempty"`
 	Message    string  `json:"message,omitempty"`
 	WrittenTTL string  `json:"written_ttl,omitempty"` // the Nats-TTL header
+}
+
+// Age replaces the TTL with which the entry was written by what remains of it now, and sets Expired. maxAge is the
+// bucket's current TTL. An earlier one does not count, so that a rollback can undo a wrong TTL.
+func (e *PastEntry) Age(maxAge time.Duration, now time.Time) {
+	life := e.TTL
+	if maxAge > 0 && (life == 0 || maxAge < life) {
+		life = maxAge
+	}
+	left := life - now.Sub(e.Created)
+	if e.Expired = life > 0 && left <= 0; e.TTL > 0 {
+		e.TTL = max(left, 0)
+	}
 }
 
 // Errors of point-in-time reads.

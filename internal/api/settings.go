@@ -135,3 +135,12 @@ func (c *StreamConfig) DropEmptySettings(old *StreamConfig) {
 
 // ErrConfigChanged refuses an update because the stream no longer has the configuration that the client has edited.
 var ErrConfigChanged = define(20072, 409, "the configuration was changed concurrently; read it again and repeat the update")
+
+// OnDemandMarkerTTL is the marker TTL of a bucket whose per-key TTLs a writer has enabled.
+const OnDemandMarkerTTL = time.Second
+
+// KeyTTLsOnDemand reports whether any writer may enable per-key TTLs. That needs a retention window, which records the
+// expiries. A bucket with a TTL of its own does not qualify, because a key's TTL of "never" would override it.
+func (c *StreamConfig) KeyTTLsOnDemand() bool {
+	return !c.AllowMsgTTL && c.Retain() > 0 && c.MaxAge == 0 && c.AllowRollup && !c.DenyPurge
+}

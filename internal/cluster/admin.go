@@ -51,13 +51,14 @@ func (c *Cluster) createStream(account string, cfg *api.StreamConfig, l meta.Lim
 
 // UpdateStream replaces a stream's configuration; otherwise as CreateStream.
 func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Limits, done func(*Stream, error)) {
-	c.UpdateStreamIf(account, cfg, nil, nil, l, done)
+	c.UpdateStreamIf(account, "", cfg, nil, nil, l, done)
 }
 
 // UpdateStreamIf is UpdateStream for a configuration that has inherited the expected settings. It fails with
 // meta.ErrSettingsChanged if the stream no longer has them. Before meta.FormatSettings, it ignores the condition.
-// base, if not nil, is the same condition for the whole configuration, from meta.FormatConditions on.
-func (c *Cluster) UpdateStreamIf(account string, cfg *api.StreamConfig, expected *api.Settings, base *api.StreamConfig, l meta.Limits, done func(*Stream, error)) {
+// base, if not nil, is the same condition for the whole configuration, from meta.FormatConditions on. editor is
+// meta.UpdateStream.Editor.
+func (c *Cluster) UpdateStreamIf(account, editor string, cfg *api.StreamConfig, expected *api.Settings, base *api.StreamConfig, l meta.Limits, done func(*Stream, error)) {
 	if cfg.Replicas > 1 && !c.Clustered() {
 		done(nil, api.ErrReplicasNotSupported)
 		return
@@ -82,6 +83,9 @@ func (c *Cluster) UpdateStreamIf(account string, cfg *api.StreamConfig, expected
 	}
 	if c.Understands(meta.FormatConditions) {
 		u.Base = base
+	}
+	if c.Understands(meta.FormatEvents) {
+		u.Editor = editor
 	}
 	command := meta.Encode(meta.KindUpdateStream, u)
 	c.change(account, command, func(s *Stream, _ *meta.Result, err error) {

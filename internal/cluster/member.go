@@ -82,6 +82,8 @@ func (s *Stream) configure() {
 	if s.c.Understands(meta.FormatIncarnations) {
 		next.Incarnation = a.Incarnation()
 	}
+	// An editor shows that the format is recorded, even if this server has yet to notice.
+	next.Events, next.Editor = a.Editor != "" || s.c.Understands(meta.FormatEvents), a.Editor
 	next.Stepwise = s.c.Understands(meta.FormatSteps)
 	next.Leases = s.c.Understands(meta.FormatLeases)
 	next.Writers = a.Config.MayHoldWriters() && s.c.Understands(meta.FormatAudit)

@@ -146,7 +146,7 @@ func (c clusterCall) accountPurge() {
 	}
 	c.readMeta(func(m *meta.Machine) {
 		all := m.Streams(name)
-		c.svc.log.Info("Purging an account: deleting all its streams", "account", name, "streams", len(all))
+		c.svc.log.Info("Purging an account: deleting all its streams", "account", name, "streams", len(all), "by", c.sender())
 		for _, s := range all {
 			c.svc.cluster.DeleteStream(name, s.Config.Name, func(_ *meta.Stream, err error) {
 				if err != nil && !errors.Is(err, api.ErrStreamNotFound) {

@@ -152,7 +152,7 @@ func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.Read
 		}
 		key := strings.TrimPrefix(subj, c.prefix)
 		if rec, ok := a.Get(subj, at); ok {
-			e := pastEntry(key, &rec, m.ExpiresAt(&rec.Message), now)
+			e := pastEntry(key, &rec, m.Config().MaxAge, now)
 			if req.NoValues {
 				e.Value = nil
 			}
@@ -185,8 +185,8 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 		OldestRevision: a.FirstRevision(), OldestTime: time.Unix(0, a.Time).UTC()}
 	room, began := api.RangeBytesDefault, time.Now()
 	add := func(rec *changelog.Record) bool {
-		e := pastEntry(strings.TrimPrefix(rec.Subject, c.prefix), rec, m.ExpiresAt(&rec.Message), now)
-		if e.Expired && !a.Recording {
+		e := pastEntry(strings.TrimPrefix(rec.Subject, c.prefix), rec, m.Config().MaxAge, now)
+		if due := m.ExpiresAt(&rec.Message); !a.Recording && (rec.Is(changelog.Expired) || due != 0 && due <= now) {
 			return true
 		}
 		e.Purge = kv.OperationOf(rec.Header) == kv.Purge
@@ -219,19 +219,18 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 	return resp
 }
 
-// pastEntry converts a change log record to its API form. expires is when the record's TTL ends, on the stream's clock,
-// or 0 if it has no TTL.
-func pastEntry(key string, rec *changelog.Record, expires, now int64) api.PastEntry {
+// pastEntry converts a change log record to its API form. maxAge is the bucket's current TTL.
+func pastEntry(key string, rec *changelog.Record, maxAge time.Duration, now int64) api.PastEntry {
 	e := api.PastEntry{Key: key, Revision: rec.Seq, Created: time.Unix(0, rec.Time).UTC(), Value: rec.Data,
-		Deleted: kv.OperationOf(rec.Header) != kv.Put, Erased: rec.Is(changelog.Erased),
-		Expired: rec.Is(changelog.Expired) || expires != 0 && expires <= now}
+		Deleted: kv.OperationOf(rec.Header) != kv.Put, Erased: rec.Is(changelog.Erased)}
 	for _, name := range api.LeaseHeaders {
 		e.Leased = e.Leased || !e.Deleted && header.Has(rec.Header, name)
 	}
 	if rec.Expires == storage.NeverExpires {
 		e.TTL = -1
-	} else if rec.Expires > 0 && !e.Expired {
-		e.TTL = time.Duration(expires - now)
+	} else if rec.Expires > 0 {
+		e.TTL = time.Duration(rec.Expires - rec.Time)
 	}
+	e.Age(maxAge, time.Unix(0, now))
 	return e
 }

@@ -80,7 +80,7 @@ const conflictsMax = 100
 // again, so that it inherits the new settings and its condition is checked against them.
 func (c streamCall) replace(old, cfg *api.StreamConfig) {
 	propose := func(release func()) {
-		c.svc.cluster.UpdateStreamIf(c.account.broker.Name(), cfg, old.Settings(), c.expectedConfig(), c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
+		c.svc.cluster.UpdateStreamIf(c.account.broker.Name(), c.sender(), cfg, old.Settings(), c.expectedConfig(), c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
 			refused := cluster.Refusal(err)
 			if err == nil || refused != nil { // Otherwise the update may still be applied.
 				release()
@@ -91,6 +91,7 @@ func (c streamCall) replace(old, cfg *api.StreamConfig) {
 				return
 			}
 			if err == nil {
+				c.logEdit(old, cfg)
 				c.logRemovedSettings(old, cfg)
 				c.adviseAction(cs.Name(), streamUpdated)
 			}
@@ -134,6 +135,9 @@ func (c streamCall) remove() {
 			c.failed(err)
 			return
 		}
+		if kv.IsBucket(c.name()) {
+			c.svc.log.Info("Deleted a bucket", c.actionFields()...)
+		}
 		c.untilGone(was, func() {
 			c.adviseAction(c.name(), streamDeleted)
 			c.success()
@@ -163,7 +167,7 @@ func (c streamCall) settled() {
 
 func (c streamCall) informed(cs *cluster.Stream, req *api.StreamInfoRequest) {
 	c.atLeader(cs, func() {
-		c.readSkipping(cs, req.SubjectsFilter == "" || stream.Skippable(cs.Config(), false), func(m *stream.Stream) {
+		c.readSkipping(cs, req.SubjectsFilter == "" || req.Events || stream.Skippable(cs.Config(), false), func(m *stream.Stream) {
 			c.countElsewhere(cs, nil, func(n int, _ []uint64) {
 				resp, err := c.infoResponse(cs, m, req, n)
 				if err != nil {
@@ -185,7 +189,12 @@ func (c streamCall) infoResponse(cs *cluster.Stream, m *stream.Stream, req *api.
 	resp.Cluster = c.svc.Cluster(cs)
 	resp.Alternates = c.alternates(cs.Config())
 	consumers := resp.State.Consumers + far
-	if req.SubjectsFilter != "" || req.DeletedDetails {
+	if req.Events && subject.Valid(req.SubjectsFilter) { // The filter makes the request need permission to read.
+		var err error
+		if resp.Events, err = c.readableEvents(m, req.SubjectsFilter); err != nil {
+			return nil, err
+		}
+	} else if req.SubjectsFilter != "" || req.DeletedDetails {
 		d := stream.Details{SubjectsFilter: req.SubjectsFilter, Offset: max(0, req.Offset), Limit: api.SubjectPage, Deleted: req.DeletedDetails}
 		d.Readable = c.request.Filters(req.SubjectsFilter)
 		state, total, err := m.Describe(d)
@@ -217,6 +226,7 @@ func (c streamCall) purge() {
 	}
 	filter := cmp.Or(req.Filter, ">")
 	if req.Keep > 0 && subject.Valid(filter) && subject.HasWildcard(filter) && c.svc.cluster.Understands(meta.FormatSteps) {
+		c.request.Sender = c.sender()
 		c.atReplica(cs, func() { c.purgeKeeping(cs, req) })
 		return
 	}
@@ -247,7 +257,16 @@ func (c streamCall) startPurge(cs *cluster.Stream, req api.StreamPurgeRequest) {
 			p.Most = purgeMostRocks
 		}
 	}
-	c.propose(cs, c.guardPurge(cs, p, stream.EncodePurge(p)), func(r *stream.Result) { c.purgeRest(cs, r, 0) })
+	command, bucket := c.guardPurge(cs, p, stream.EncodePurge(p)), kv.IsBucket(cs.Name())
+	if bucket && c.svc.cluster.Understands(meta.FormatEvents) {
+		command = stream.EncodeRecordedPurge(c.sender(), command)
+	}
+	c.propose(cs, command, func(r *stream.Result) {
+		if bucket && !p.PurgesKey(cs.Name()) { // A client's compaction purges every deleted key separately.
+			c.svc.log.Info("Purged a bucket", c.actionFields("filter", cmp.Or(req.Filter, ">"))...)
+		}
+		c.purgeRest(cs, r, 0)
+	})
 }
 
 // How many messages one command of a purge removes, so that puts and gets go on meanwhile, and how long these have
@@ -313,7 +332,7 @@ func (c streamCall) msgDelete() {
 }
 
 // declare answers a create or update from a user who may not change the bucket. It proposes nothing, so it cannot undo
-// a concurrent change. The exception is a writer's first transaction, which has to enable them.
+// a concurrent change. The exceptions are a writer's first transaction and first key with a TTL, which have to enable them.
 func (c streamCall) declare() {
 	c.readMeta(func(*meta.Machine) {
 		cs, old := c.svc.cluster.Stream(c.account.broker.Name(), c.name()), c.currentConfig(c.name())
@@ -330,7 +349,7 @@ func (c streamCall) declare() {
 				c.exists(cs)
 			case c.tokens[1] == "CREATE":
 				c.refuse(api.ErrStreamNameExists) // Programs open the existing bucket then.
-			case !c.request.ReadOnly && api.ConfigEqual(withTransactions(*old), cfg):
+			case !c.request.ReadOnly && (api.ConfigEqual(withTransactions(*old), cfg) || enablesKeyTTLs(*old, cfg)):
 				c.replace(old, cfg)
 			default:
 				c.refuse(api.ErrKeysDenied.With("the user may not change the configuration of bucket " + bucket))
@@ -342,6 +361,13 @@ func (c streamCall) declare() {
 func withTransactions(cfg api.StreamConfig) *api.StreamConfig {
 	cfg.AllowAtomicPublish = true
 	return &cfg
+}
+
+// enablesKeyTTLs reports whether updated differs from old only as api.StreamConfig.KeyTTLsOnDemand permits.
+func enablesKeyTTLs(old api.StreamConfig, updated *api.StreamConfig) bool {
+	permitted := old.KeyTTLsOnDemand()
+	old.AllowMsgTTL, old.SubjectDeleteMarkerTTL = true, api.OnDemandMarkerTTL
+	return permitted && api.ConfigEqual(&old, updated)
 }
 
 // unlessOffline calls fn, or refuses the request if all replicas of the stream are unreachable. In that case an update

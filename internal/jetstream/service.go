@@ -291,6 +291,9 @@ type Defaults struct {
 	// MinReplicas is the lowest replica count of a stream in a cluster. Requests for fewer are raised to it.
 	MinReplicas int
 
+	// Memory is how many bytes the process can spend on memory streams, or 0 if that is unknown.
+	Memory int64
+
 	// Bucket returns the default settings of a new bucket, as metadata. It may be nil.
 	Bucket func(name string) map[string]string
 }

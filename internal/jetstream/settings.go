@@ -33,6 +33,9 @@ func (c streamCall) resolveConfig(req *api.StreamConfigRequest, old *api.StreamC
 	}
 	c.applyBucketDefaults(&cfg, defaults)
 	c.complete(&cfg, old)
+	if cfg.Storage == api.MemoryStorage && cfg.Retain() > 0 && req.Metadata[api.MetadataRetain] == "" {
+		c.boundDefaultWindow(&cfg)
+	}
 	cfg.DropEmptySettings(old)
 	return cfg, nil
 }
@@ -185,6 +188,18 @@ func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig, settings map[stri
 			*cfg = next
 		}
 	}
+}
+
+// boundDefaultWindow limits the window that the defaults have given a new memory bucket, unless it has a limit. The limit
+// is stored, because it depends on this server and all replicas must agree on it.
+func (c streamCall) boundDefaultWindow(cfg *api.StreamConfig) {
+	memory, limits := c.svc.opts.Defaults.Memory, c.streamLimits(cfg).Reserve
+	for _, limit := range []int64{limits.Server, limits.Account / int64(max(cfg.Replicas, 1))} {
+		if limit > 0 && (memory == 0 || limit < memory) {
+			memory = limit
+		}
+	}
+	cfg.DefaultSettings(map[string]string{api.MetadataRetainBytes: fmt.Sprint(cfg.MemoryRetainBytes(memory))})
 }
 
 // followDirect sets a mirror's MirrorDirect to its origin's AllowDirect. It returns false if it changed the

@@ -3,6 +3,7 @@ package natskv
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"math/rand/v2"
 	"time"
 
@@ -59,4 +60,32 @@ func (a API) editOnce(ctx context.Context, stream string, edit Edit) error {
 	}
 	_, err = a.UpdateStream(ctx, cfg)
 	return err
+}
+
+// EnableKeyTTLs turns on per-key TTLs if api.StreamConfig.KeyTTLsOnDemand permits it, and reports whether they are on.
+func (b *Bucket) EnableKeyTTLs(ctx context.Context) (on bool, err error) {
+	if !b.reportsHistory { // On other servers, a program could no longer declare the bucket as before.
+		return false, nil
+	}
+	unchanged := errors.New("unchanged")
+	err = b.js.EditBucket(ctx, b.Name, func(info *jetstream.StreamInfo) (jetstream.StreamConfig, error) {
+		cfg := info.Config
+		if on = cfg.AllowMsgTTL; !ConfigOf(&cfg).KeyTTLsOnDemand() {
+			return cfg, unchanged
+		}
+		cfg.AllowMsgTTL, cfg.SubjectDeleteMarkerTTL = true, api.OnDemandMarkerTTL
+		return cfg, nil
+	})
+	if errors.Is(err, unchanged) || Denied(err) {
+		return on, nil
+	}
+	return err == nil, err
+}
+
+// ConfigOf converts the client library's form of a configuration to the server's.
+func ConfigOf(cfg *jetstream.StreamConfig) *api.StreamConfig {
+	converted := new(api.StreamConfig)
+	text, _ := json.Marshal(cfg) // Both types describe the same JSON.
+	_ = json.Unmarshal(text, converted)
+	return converted
 }

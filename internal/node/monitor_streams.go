@@ -61,7 +61,7 @@ func (f streamStats) physical(u *monitor.Usage) {
 	if room, ok := f.cluster.Room(); ok && u.MaxStorage < 0 {
 		u.MaxStorage = int64(u.Storage) + room
 	}
-	if all := cmp.Or(quota.ReadHeap().StreamBytesMax(), memoryBytes(os.DirFS("/"))); all > 0 && u.MaxMemory < 0 {
+	if all := streamMemory(); all > 0 && u.MaxMemory < 0 {
 		u.MaxMemory = all
 	}
 }
@@ -232,4 +232,9 @@ func raftStateName(s *cluster.RaftState) string {
 		return "CANDIDATE"
 	}
 	return "FOLLOWER"
+}
+
+// streamMemory returns how many bytes the process can spend on memory streams, or 0 if that is unknown.
+func streamMemory() int64 {
+	return cmp.Or(quota.ReadHeap().StreamBytesMax(), memoryBytes(os.DirFS("/")))
 }

@@ -84,6 +84,7 @@ func (n *node) streamOptions(c *config.Config) jetstream.Options {
 		ChangeLogBytes: c.KV.ChangeLogSize,
 		Defaults: jetstream.Defaults{
 			RocksDB: c.KV.Storage == config.StorageRocksDB, StaleReads: c.KV.StaleReads, LeaseReads: c.KV.LeaseReads, MinReplicas: c.KV.MinReplicas,
+			Memory: streamMemory(),
 			Bucket: func(name string) map[string]string { return n.cfg.Load().BucketDefaults(name) },
 		},
 	}

@@ -53,6 +53,10 @@ type Configure struct {
 	// bucket keeps a changelog.Vanished.
 	Stepwise bool `json:"stepwise,omitempty"`
 
+	// Events is set from meta.FormatEvents on. A bucket then records the edit, with Editor as its encoded api.Writer.
+	Events bool   `json:"events,omitempty"`
+	Editor string `json:"editor,omitempty"`
+
 	// AgedOut is the time up to which messages had expired when the max age was raised or removed. They stay expired. The
 	// state machine sets it in the stored configuration; a command never has it.
 	AgedOut int64 `json:"aged_out,omitempty"`

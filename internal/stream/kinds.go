@@ -93,6 +93,11 @@ const (
 	//	| seq uvarint | writer length uvarint | writer | subject |
 	KindAuditedPurge Kind = 68
 
+	// KindRecordedPurge wraps the first command of a bucket's stream purge, and records who asked for it.
+	//
+	//	| writer length uvarint | writer | command |
+	KindRecordedPurge Kind = 80
+
 	// KindTxn is the atomic batch of a bucket. Unlike KindBareBatch, it needs no allow_atomic, understands api.Absent, and
 	// has checks: conditions that store nothing.
 	//
@@ -198,6 +203,7 @@ func init() {
 		KindRetire:        {name: "Retire", format: 12, stores: never, apply: (*apply).retire},
 		KindFollow:        {name: "Follow", format: 12, stores: never, auxiliary: followGrowth, apply: (*apply).follow},
 		KindAdoptLeases:   {name: "AdoptLeases", format: 12, stores: never, apply: (*apply).applyAdoptLeases},
+		KindRecordedPurge: {name: "RecordedPurge", format: 13, stores: never, apply: (*apply).applyRecordedPurge},
 		KindAuditedPurge:  {name: "AuditedPurge", format: 12, apply: (*apply).applyAuditedPurge},
 		KindTxn:           {name: "Txn", format: 12, messages: txnWrites, scope: txnKeys, apply: (*apply).applyTxn},
 

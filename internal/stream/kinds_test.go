@@ -64,6 +64,7 @@ func exampleCommands() [][]byte {
 		EncodeRetire(2, true),
 		(&Follow{Source: "s", Origin: 1, Prev: 2, Seq: 3}).Encode(),
 		EncodeAdoptLeases(),
+		EncodeRecordedPurge("w", EncodePurge(purge)),
 		EncodeAuditedPurge(purge, "w"),
 		EncodeTxn([][]byte{AppendMember(nil, "$KV.b.c", nil, []byte("1"))}, [][]byte{member}),
 		(&Acquire{Subject: key, ID: "i", Lease: lease, Value: "v", Writer: "w", Try: true, Epoch: "e", HolderTTL: 1, Delay: 2}).Encode(),

@@ -348,6 +348,7 @@ type apply struct {
 	ahead   ahead      // of the batch in progress
 	planned []Schedule // what has changed of schedules, in order
 	purges  []string   // the filters of the purges
+	purger  *string    // the writer of the KindRecordedPurge in progress, or nil
 
 	removals []api.Removal // see logRemovals
 
@@ -440,6 +441,7 @@ func (a *apply) configure(c *Configure, r *Result) error {
 	if set.AgedOut, err = a.agedOut(c); err != nil {
 		return err
 	}
+	a.recordEdit(c)
 	if err := a.jump(c); err != nil {
 		return err
 	}

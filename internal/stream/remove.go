@@ -204,6 +204,7 @@ func (a *apply) purge(p Purge, r *Result) (err error) {
 	if r.Err != nil || p.Filter != "" && !subject.Valid(p.Filter) {
 		return nil
 	}
+	a.recordPurge(p)
 	defer a.logRemovals()()
 	a.cause = a.purgeCause(p.Filter)
 	defer func() { a.cause = byOther }()

@@ -22,6 +22,8 @@ type outcome struct {
 	changes *file
 	config  *api.StreamConfig // if it changed
 	gap     *Gap
+	ending  *update     // of the previous track
+	purges  []time.Time // see head.Purges; nil if they were not read
 	gone    bool
 	retry   *delay
 	err     error
@@ -136,6 +138,7 @@ func (w *writer) visitAll(ctx context.Context, v *survey, outcomes map[string]*o
 		if w.visit(ctx, names[i], v.streams[names[i]], o); errors.As(o.err, new(targetError)) {
 			return o.err
 		}
+		w.readPurges(ctx, o)
 		return nil
 	})
 	for _, name := range names {
@@ -174,6 +177,9 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 		if !errors.As(o.err, new(breakError)) {
 			return
 		}
+		if old.broken == nil && errors.Is(o.err, errReconfigured) {
+			w.endBeforeEdit(ctx, old)
+		}
 		old.close()
 		old.broken, old.model = o.err, nil
 	}
@@ -196,6 +202,7 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	case !hasIncrements(&t.base.Config):
 	case w.head.Streams[name] == 0 && (old == nil || !old.announced) && t.base.Created.After(w.head.From): // The stream is new, so there is no gap.
 	case old != nil:
+		o.ending = old.ending
 		o.gap = &Gap{Stream: name, From: old.through, To: t.base.Time, Reason: old.broken.Error()}
 	case !w.head.From.IsZero():
 		o.gap = &Gap{Stream: name, From: later(t.base.Created, w.head.From), To: t.base.Time, Reason: "its first copy was late"}
@@ -232,6 +239,12 @@ func (w *writer) describe(v *survey, outcomes map[string]*outcome) (m *manifest,
 		case o.gap != nil:
 			m.Gaps = append(m.Gaps, *o.gap)
 		}
+		if u := o.ending; u != nil {
+			if m.Streams = append(m.Streams, *u); u.Changes != nil {
+				h.Bytes += u.Changes.Size
+			}
+		}
+		h.setPurges(name, o.purges)
 		t, u := o.track, update{Name: name, Changes: o.changes, Config: o.config}
 		if !t.announced {
 			u.Base, t.announced, newest = t.base, true, later(newest, t.base.Time)

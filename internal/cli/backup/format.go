@@ -66,6 +66,8 @@ type head struct {
 	GapCount  int               `json:"gap_count,omitempty"`
 	Gaps      []Gap             `json:"gaps,omitempty"`
 	Histories historyEnds       `json:"histories,omitempty"` // of the whole chain; absent up to 0.4
+
+	Purges map[string][]time.Time `json:"purges,omitempty"` // by bucket stream, the moments before its latest stream purges
 }
 
 // parent identifies the earlier backup that this backup continues, and how many of its manifests are included. The
@@ -111,6 +113,10 @@ type update struct {
 	Changes *file  `json:"changes,omitempty"`
 
 	Config *api.StreamConfig `json:"config,omitempty"` // set if it changed but the backup stays incremental; see continues
+
+	// Until is set if the update ends a segment, which then has every change up to this time. The next update of the
+	// manifest has the stream's new base.
+	Until time.Time `json:"until,omitzero"`
 }
 
 // base is the starting state of a stream in a backup, to which later incremental files are applied.

@@ -23,7 +23,7 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo, p 
 	case err != nil:
 		return nil, err
 	case !continues(t.base.Config, info.Config):
-		return nil, breakError{errors.New("the configuration changed")}
+		return nil, errReconfigured
 	case t.base.Config.Mirror != nil:
 		return nil, nil
 	case !hasIncrements(&t.base.Config):

@@ -3,7 +3,6 @@ package backup
 import (
 	"container/heap"
 	"sort"
-	"strconv"
 	"strings"
 	"time"
 
@@ -133,20 +132,18 @@ func (m *model) revisions() []uint64 {
 	return seqs
 }
 
+// ownTTL returns a message's TTL in the form of header.ParseTTL.
+func ownTTL(msg *storage.Message, config *api.StreamConfig) time.Duration {
+	if !config.AllowMsgTTL {
+		return 0
+	}
+	return header.ParseTTL(string(header.Get(msg.Header, header.TTL)))
+}
+
 func (m *model) due(msg *storage.Message) int64 {
 	life := m.config.MaxAge
-	if text := strings.TrimSpace(string(header.Get(msg.Header, header.TTL))); text != "" && m.config.AllowMsgTTL {
-		if strings.EqualFold(text, "never") {
-			return 0
-		}
-		ttl, err := time.ParseDuration(text)
-		if err != nil {
-			seconds, _ := strconv.ParseInt(text, 10, 64) // The server ignores an invalid TTL of a copied message.
-			ttl = time.Duration(seconds) * time.Second
-		}
-		if ttl > 0 && (life <= 0 || ttl < life) {
-			life = ttl
-		}
+	if ttl := ownTTL(msg, m.config); ttl != 0 && (life <= 0 || ttl < life) {
+		life = ttl
 	}
 	if life <= 0 || msg.Time+int64(life) < msg.Time {
 		return 0

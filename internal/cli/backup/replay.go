@@ -17,6 +17,7 @@ type point struct {
 	segment *segment
 	cutoff  time.Time // zero: the end of the segment
 	asOf    time.Time
+	upTo    uint64 // the last revision to include, of several with the time cutoff; 0: all
 	earlier []EarlierHistory
 
 	// horizon is the earliest time to which any stream of the same restore is restored, or zero. Consumers must not be
@@ -145,7 +146,7 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 			}
 		}
 		for ; len(removals) > 0 && removals[0].After < seq; removals = removals[1:] {
-			if p.includes(removals[0].Time) {
+			if p.includes(removals[0].Time) && (p.upTo == 0 || removals[0].After < p.upTo) {
 				st.model.purge(&removals[0])
 			}
 		}
@@ -154,7 +155,7 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 		if skipTo(m.Seq); m.Seq != next {
 			return damaged(f.Name, "invalid: revision %d does not continue revision %d", m.Seq, next-1)
 		}
-		if next++; p.includes(m.Time) {
+		if next++; p.includes(m.Time) && (p.upTo == 0 || m.Seq <= p.upTo) {
 			if st.model.apply(m); len(p.segment.Config.Sources) > 0 {
 				st.sources.copied(f, m)
 			}

@@ -36,6 +36,9 @@ type RestoreOptions struct {
 	Bump         uint64
 	Notify       func(text string)
 
+	// RollbackFlags are the flags with which kv rollback reaches the same target and server.
+	RollbackFlags []string
+
 	account string // the connection's account; empty if unknown
 }
 
@@ -197,6 +200,7 @@ func (s *Store) choosePoints(ctx context.Context, all *catalog, o *RestoreOption
 	}
 	o.noteLeftOut(c, points)
 	s.noteEarlier(ctx, all, points, o)
+	o.notePurges(c, points)
 	if from := c.committed()[0].Owner.Account; from != "" && o.account != "" && from != o.account {
 		o.Notify(fmt.Sprintf("warning: restoring the backup of account %s into account %s", from, o.account))
 	}

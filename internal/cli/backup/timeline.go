@@ -109,6 +109,9 @@ func (t *timeline) add(m *manifest) error {
 		if s := t.current(u.Name); s != nil && u.Config != nil {
 			s.edits = append(s.edits, edit{u.Config, m.Time})
 		}
+		if s := t.current(u.Name); s != nil {
+			s.through = later(s.through, u.Until)
+		}
 		if u.Changes != nil {
 			s := t.current(u.Name)
 			if s == nil || s.last != u.Changes.After {

@@ -29,6 +29,8 @@ type track struct {
 	diverged        bool              // the previous track ended with errDiverged
 	messages, bytes uint64            // stored in the stream, as of through
 
+	ending *update // the last changes before an edit, until they are in a manifest; see endBeforeEdit
+
 	tail *tail
 	// out is the incremental file that is being written. If a checkpoint cannot read the stream, out stays open for the
 	// next checkpoint.

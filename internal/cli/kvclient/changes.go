@@ -34,6 +34,16 @@ func (o *ChangeOptions) request() api.ReadAtRequest {
 	return req
 }
 
+// Events returns the purges and edits that belong in a list of changes, oldest first.
+func (o *ChangeOptions) Events(ctx context.Context, b *natskv.Bucket, filter string) ([]api.BucketEvent, error) {
+	since, from := o.Since.when.Time, o.request().Changes.From
+	if o.Since.when.Ago > 0 {
+		since = b.Info.TimeStamp.Add(-o.Since.when.Ago)
+	}
+	events, err := b.Events(ctx, filter)
+	return slices.DeleteFunc(events, func(e api.BucketEvent) bool { return e.After < from || e.Time.Before(since) }), err
+}
+
 // list calls fn for the changes that the server lists for req.
 func (o *ChangeOptions) list(ctx context.Context, b *natskv.Bucket, filter string, req api.ReadAtRequest, fn func(*Entry) error) error {
 	cutoff, err := b.Changes(ctx, filter, req, func(e *api.PastEntry) error { return fn(pastEntry(b.Name, e)) })
@@ -116,6 +126,10 @@ func (c Client) Get(ctx context.Context, b *natskv.Bucket, key string, revision 
 		} else if err != nil {
 			return nil, err
 		}
+	}
+	if revision > 0 && revision <= b.Info.State.LastSeq && (found.Erased || found.entry.Revision == 0) {
+		hint := AsOf{c, b.Name, revision}.past().BackupHint(&b.Info.Config, key)
+		return nil, cli.WithHints(ExplainRevision(jetstream.ErrKeyNotFound, b.Name, key, revision), hint)
 	}
 	if !found.entry.Exists() || found.Erased {
 		return nil, jetstream.ErrKeyNotFound

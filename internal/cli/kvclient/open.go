@@ -42,6 +42,9 @@ type missingBucket string
 
 func (b missingBucket) Error() string { return "bucket not found: " + string(b) }
 
+// BucketMissing reports whether an explained error says that a bucket does not exist.
+func BucketMissing(err error) bool { return errors.As(err, new(missingBucket)) }
+
 const listBucketsHint = "list buckets: cleat kv ls"
 
 // SuggestBucket replaces the advice to create a missing bucket if an existing one has a similar name.

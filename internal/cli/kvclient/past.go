@@ -57,6 +57,17 @@ func (m *Moment) Set(text string) error {
 	return err
 }
 
+// Resolve returns the moment as a revision, or else as a time. It fixes a relative time, measured from now.
+func (m *Moment) Resolve(now time.Time) (revision *uint64, at time.Time) {
+	if m.req.Revision != nil && m.req.Time == nil {
+		return m.req.Revision, at
+	}
+	if m.req.Time == nil {
+		m.req.Time, m.req.Ago = new(m.when.At(now).UTC()), 0
+	}
+	return nil, m.req.Time.UTC()
+}
+
 // Past reads a bucket as it was at a time or revision within its retention window.
 type Past struct {
 	Client
@@ -64,17 +75,35 @@ type Past struct {
 	At     *Moment
 }
 
-func (c Past) open(ctx context.Context) (*natskv.Bucket, error) {
+func (c Past) open(ctx context.Context, filter string) (*natskv.Bucket, error) {
 	b, err := natskv.Open(ctx, c.JS, c.Bucket)
 	if err == nil && !b.Retains() {
-		err = c.notRetained()
+		err = c.notRetained(b, filter)
 	}
 	return b, Explain(err, c.Bucket, "")
 }
 
-func (c Past) notRetained() error {
+func (c Past) notRetained(b *natskv.Bucket, filter string) error {
 	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("bucket %s has no retention window", c.Bucket),
-		Hints: []string{"retain past revisions from now on: cleat kv edit " + c.Bucket + " --retain 24h"}}
+		Hints: []string{c.BackupHint(&b.Info.Config, filter), "retain past revisions from now on: cleat kv edit " + c.Bucket + " --retain 24h"}}
+}
+
+// BackupHint names the command that reaches c.At in a backup, for when the bucket no longer has that state.
+func (c Past) BackupHint(cfg *jetstream.StreamConfig, filter string) string {
+	if cfg.Mirror != nil {
+		return "a backup has no keys of a mirror; use the retention window or a backup of its origin, " + kv.Label(cfg.Mirror.Name)
+	}
+	to := strings.TrimPrefix(c.At.String(), "revision ")
+	return "a backup may have that state; preview a rollback to it: " + cli.Words(RollbackCommand(c.Bucket, filter, to, "--from-backup", "TARGET")...)
+}
+
+// RollbackCommand returns the words of a rollback's command line.
+func RollbackCommand(bucket, filter, to string, flags ...string) []string {
+	words := []string{"cleat", "kv", "rollback", bucket}
+	if filter != ">" {
+		words = append(words, filter)
+	}
+	return append(append(words, "--to", to), flags...)
 }
 
 func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.PastEntry, error) {
@@ -82,11 +111,16 @@ func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.
 	var refused *jetstream.APIError
 	switch answered := errors.As(err, &refused); {
 	case answered && uint16(refused.ErrorCode) == api.ErrMomentUnavailable.ErrCode:
-		return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("bucket %s: %s", c.Bucket, refused.Description)}
+		e := &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("bucket %s: %s", c.Bucket, refused.Description)}
+		if strings.Contains(refused.Description, "outside the retention window") { // The same code also refuses the future.
+			e.Hints = []string{c.BackupHint(&b.Info.Config, filter)}
+		}
+		return nil, e
 	case answered && uint16(refused.ErrorCode) == api.ErrNotRetained.ErrCode:
-		return nil, c.notRetained()
+		return nil, c.notRetained(b, filter)
 	case natskv.Unsupported(err) && !natskv.Denied(err):
-		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support retention windows")}
+		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support retention windows"),
+			Hints: []string{c.BackupHint(&b.Info.Config, filter)}}
 	}
 	return entries, Explain(err, c.Bucket, filter)
 }
@@ -96,7 +130,7 @@ func (c Past) entry(e *api.PastEntry) jetstream.KeyValueEntry { return pastEntry
 // Get returns the entries of keys, in the order given. If some keys had no value, it returns the others together with
 // an error.
 func (c Past) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry, error) {
-	b, err := c.open(ctx)
+	b, err := c.open(ctx, keys[0])
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +146,7 @@ func (c Past) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry
 		case len(entries) == 0 || entries[0].Deleted:
 			missing = append(missing, key)
 		case entries[0].Erased:
-			missing, hints = append(missing, key), append(hints, key+" had a value then, but a purge has erased it")
+			missing, hints = append(missing, key), append(hints, key+" had a value then, but a purge has erased it", c.BackupHint(&b.Info.Config, key))
 		default:
 			found = append(found, c.entry(&entries[0]))
 		}
@@ -127,7 +161,7 @@ func (c Past) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry
 // Entries returns the past entries of the keys that match filter, sorted by key. The entries include their values only
 // if the values argument is true. Keys whose past value has been erased are listed in erased instead.
 func (c Past) Entries(ctx context.Context, filter string, values bool) (found []jetstream.KeyValueEntry, erased []string, err error) {
-	b, err := c.open(ctx)
+	b, err := c.open(ctx, filter)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -139,6 +173,9 @@ func (c Past) Entries(ctx context.Context, filter string, values bool) (found []
 		} else if !e.Deleted {
 			found = append(found, c.entry(e))
 		}
+	}
+	if len(erased) > 0 && c.Warn != nil {
+		c.Warn(c.Target.Suggest("a purge has erased values, but " + c.BackupHint(&b.Info.Config, filter)))
 	}
 	return found, erased, err
 }

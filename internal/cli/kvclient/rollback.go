@@ -15,6 +15,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -31,12 +32,14 @@ const (
 type Rollback struct {
 	Changes []Change
 	Skipped []SkippedKey
-	Equal   int // keys that already have their earlier value
-	Matched int // keys that match the filter, then or now
+	Equal   int      // keys that already have their earlier value
+	Matched int      // keys that match the filter, then or now
+	Hints   []string // how to restore skipped keys
 
-	ttls   map[string]time.Duration // by key; see api.PastEntry.TTL
-	made   time.Time
-	config *jetstream.StreamConfig
+	agedOut bool                     // the bucket's TTL is the reason for a skip
+	ttls    map[string]time.Duration // by key; see api.PastEntry.TTL
+	made    time.Time
+	config  *jetstream.StreamConfig
 }
 
 // TTLsExtended lists the keys whose remaining TTL is shorter than the bucket allows, so that they will expire later.
@@ -55,9 +58,17 @@ type SkippedKey struct{ Key, Reason string }
 
 // PlanRollback returns the changes that restore the keys matching a filter to their state at c.At.
 func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error) {
-	b, err := c.open(ctx)
+	return c.PlanRollbackFrom(ctx, filter, nil)
+}
+
+// PlanRollbackFrom is like PlanRollback, but reads the state from saved instead of the retention window, unless it is nil.
+func (c Past) PlanRollbackFrom(ctx context.Context, filter string, saved SavedState) (*Rollback, error) {
+	b, err := natskv.Open(ctx, c.JS, c.Bucket)
+	if err == nil && !kv.ValidPattern(filter) {
+		err = jetstream.ErrInvalidKey
+	}
 	if err != nil {
-		return nil, err
+		return nil, Explain(err, c.Bucket, filter)
 	}
 	cfg := &b.Info.Config
 	if cfg.Mirror != nil {
@@ -66,7 +77,39 @@ func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error
 	if err := c.RequireAll(ctx, c.Bucket, filter, "a rollback"); err != nil {
 		return nil, err
 	}
-	made := time.Now()
+	var plan *Rollback
+	if saved != nil {
+		plan, err = c.planFromSaved(ctx, b, filter, saved)
+	} else {
+		plan, err = c.planFromWindow(ctx, b, filter)
+	}
+	if err == nil && plan.agedOut {
+		plan.Hints = append(plan.Hints, ttlHint(ctx, b, filter))
+	}
+	return plan, err
+}
+
+// ttlHint names the edit that takes back the bucket's TTL.
+func ttlHint(ctx context.Context, b *natskv.Bucket, filter string) string {
+	var previous time.Duration
+	events, _ := b.Events(ctx, filter) // Without them, the advice is to remove the TTL.
+	for _, e := range events {
+		if was, ok := e.ShortenedTTL(); ok && (was == 0 || was > b.Info.Config.MaxAge) {
+			previous = was
+		}
+	}
+	ttl := "0"
+	if previous > 0 {
+		ttl = previous.String()
+	}
+	return fmt.Sprintf("if the bucket's TTL of %v is a mistake, change it first: cleat kv edit %s --ttl %s", b.Info.Config.MaxAge, b.Name, ttl)
+}
+
+func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter string) (*Rollback, error) {
+	if !b.Retains() {
+		return nil, c.notRetained(b, filter)
+	}
+	cfg, made := &b.Info.Config, time.Now()
 	then, err := c.read(ctx, b, filter)
 	if err != nil {
 		return nil, err
@@ -76,8 +119,18 @@ func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error
 		return nil, err
 	}
 	plan := c.plan(then, now, cfg)
-	plan.made = made
+	plan.made, plan.agedOut = made, agedOut(then, plan, b.Info.TimeStamp.Add(time.Since(made)))
+	if slices.ContainsFunc(plan.Skipped, func(s SkippedKey) bool { return s.Reason == "purged" }) {
+		plan.Hints = append(plan.Hints, c.BackupHint(cfg, filter))
+	}
 	return plan, nil
+}
+
+// agedOut reports whether a plan skips expired values, and some are older than the bucket's TTL.
+func agedOut(then []api.PastEntry, plan *Rollback, now time.Time) bool {
+	ttl := plan.config.MaxAge
+	return ttl > 0 && slices.ContainsFunc(plan.Skipped, func(s SkippedKey) bool { return s.Reason == "expired" }) &&
+		slices.ContainsFunc(then, func(e api.PastEntry) bool { return e.Expired && !e.Deleted && now.Sub(e.Created) >= ttl })
 }
 
 // plan computes the changes.

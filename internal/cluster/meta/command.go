@@ -69,6 +69,9 @@ type UpdateStream struct {
 
 	// Base is like Expected, for the whole configuration. It needs FormatConditions.
 	Base *api.StreamConfig `json:"base,omitempty"`
+
+	// Editor is who asked for the update, as an encoded api.Writer. It needs FormatEvents.
+	Editor string `json:"editor,omitempty"`
 }
 
 // ErrSettingsChanged refuses an update that would undo a concurrent one. Compare its value, because errors.Is matches

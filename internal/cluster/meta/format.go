@@ -69,6 +69,8 @@ const (
 
 	FormatCompaction = 12 // servers remove old delete markers
 
+	FormatEvents = 13 // buckets record their stream purges and edits
+
 	FormatSteps = 12 // large removals take small steps, and buckets track them for strict resumes
 
 	FormatHistories = 12 // a stream records where its history branched
@@ -111,6 +113,7 @@ var Protections = []Protection{
 	{FormatHistories, "new histories after a repair or a restored disk, which advance revisions and stop mirrors that are ahead"},
 	{FormatOrigins, "audit records for stream purges of a key, and denials in tags that ignore case for leases"},
 	{FormatConditions, "transactions without allow_atomic or check markers, and concurrent edits of a bucket that all take effect"},
+	{FormatEvents, "records of stream purges and edits in a bucket's log"},
 	{FormatSteps, "expiry and trimming in small steps, and strict resumes that are refused only for the watched keys"},
 	{FormatCompaction, "compaction of delete markers by the server, which buckets cannot enable yet"},
 }

@@ -53,6 +53,9 @@ type Stream struct {
 	// Reformed is the epoch in which the group was reduced to one replica, see Reform; 0 for never.
 	Reformed uint64 `json:"reformed,omitempty"`
 
+	// Editor is the UpdateStream.Editor of this revision.
+	Editor string `json:"editor,omitempty"`
+
 	// Opened is set once the only replica has had a durable log; see SoleExisted.
 	Opened bool `json:"opened,omitempty"`
 

@@ -65,7 +65,7 @@ func (m *Machine) update(tx storage.Tx, c *UpdateStream) *Result {
 		return &Result{Err: err}
 	}
 	s := *old
-	s.Config, s.Revision = c.Config, old.Revision+1
+	s.Config, s.Revision, s.Editor = c.Config, old.Revision+1, c.Editor
 	if err := m.scale(tx, &s, c); err != nil {
 		return &Result{Err: err}
 	}

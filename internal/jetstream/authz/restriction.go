@@ -23,12 +23,16 @@ import (
 type Restriction struct {
 	Keys     *subject.Selection `json:"keys,omitempty"`      // the subjects that the reply may contain
 	Owner    string             `json:"owner,omitempty"`     // the request may use only this user's consumers
-	Declare  bool               `json:"declare,omitempty"`   // the create or update must change nothing, except to enable transactions
+	Declare  bool               `json:"declare,omitempty"`   // the create or update must change nothing, except to enable transactions or key TTLs
 	ReadOnly bool               `json:"read_only,omitempty"` // with Declare: it may not enable them either
 
 	// NameChunks makes the server give a snapshot's last chunk a reply subject too. The user's own server needs that
 	// subject to tell which stream a chunk belongs to, and so to authorize it.
 	NameChunks bool `json:"name_chunks,omitempty"`
+
+	// Sender is the encoded api.Writer of a forwarded purge. The client's own server overwrites it, so it can be trusted
+	// only in a request from another server of the cluster.
+	Sender string `json:"sender,omitempty"`
 
 	Buckets     []grant.List `json:"buckets,omitempty"`      // a bucket is listed only if every list has a grant for it
 	OnlyBuckets bool         `json:"only_buckets,omitempty"` // streams that are not buckets are not listed
@@ -41,7 +45,7 @@ const restrictionMark = "\x00cleat-restriction:"
 const restrictionBytesMax = 64 << 10
 
 func (x *Restriction) none() bool {
-	return x.Keys == nil && x.Owner == "" && !x.Declare && !x.NameChunks && x.Buckets == nil && !x.OnlyBuckets
+	return x.Keys == nil && x.Owner == "" && x.Sender == "" && !x.Declare && !x.NameChunks && x.Buckets == nil && !x.OnlyBuckets
 }
 
 // Wrap returns a request's body with the restriction appended.

@@ -43,8 +43,11 @@ func WriterFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client, und
 	if by == nil {
 		return api.Writer{Account: cs.Account(), Via: api.ViaServer}.Encode()
 	}
-	return by.Writer(encodeWriter)
+	return WriterOf(by)
 }
+
+// WriterOf returns a client as an encoded api.Writer.
+func WriterOf(by *broker.Client) string { return by.Writer(encodeWriter) }
 
 func encodeWriter(by *broker.Client) string {
 	w := api.Writer{Account: by.Account().Name(), User: by.User(), Connection: by.Traits().Name}

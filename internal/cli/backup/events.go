@@ -1,0 +1,103 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// A bucket's record of its purges and edits tells a backup the moments before them, to which users want to return.
+
+const purgesKept = 3 // for each bucket in a head, and named by a restore
+
+var errReconfigured = breakError{errors.New("the configuration changed")}
+
+// events returns the purges and edits of a bucket. A backup is correct without them, so a failure yields none.
+func (w *writer) events(ctx context.Context, b *base) []api.BucketEvent {
+	if b.History == nil || !kv.IsBucket(b.Config.Name) || !hasIncrements(&b.Config) {
+		return nil
+	}
+	events, _ := w.source.API().Events(ctx, b.Config.Name, ">")
+	return events
+}
+
+// endBeforeEdit saves the changes between a track's last checkpoint and the edit that ends it, so that the gap starts
+// only with the edit. It stops at an earlier purge, whose removals the server's count can no longer confirm. After a
+// failure, the gap starts at the checkpoint.
+func (w *writer) endBeforeEdit(ctx context.Context, t *track) {
+	if t.tail == nil || t.resumed || !t.announced || len(t.base.Config.Sources) > 0 {
+		return
+	}
+	events := w.events(ctx, t.base)
+	i := slices.IndexFunc(events, func(e api.BucketEvent) bool { return e.Time.After(t.through) })
+	if i < 0 || w.readRevisions(ctx, t, events[i].After) != nil {
+		return
+	}
+	u := &update{Name: t.base.Config.Name, Until: events[i].Before()}
+	if t.out != nil {
+		err := t.archive.Close()
+		if t.out.Last = t.last; err == nil {
+			u.Changes, err = w.commitFile(ctx, t)
+		}
+		if err != nil {
+			return
+		}
+	}
+	t.ending, t.through = u, u.Until
+}
+
+// readPurges adds a bucket's stream purges to an outcome that has a new base or removals.
+func (w *writer) readPurges(ctx context.Context, o *outcome) {
+	if o.err != nil || o.track == nil || o.track.announced && (o.changes == nil || len(o.changes.Removals) == 0) {
+		return
+	}
+	for _, e := range w.events(ctx, o.track.base) {
+		if e.Operation == api.EventPurge && subject.HasWildcard(e.Filter) {
+			o.purges = append(o.purges, e.Before())
+		}
+	}
+}
+
+func (h *head) setPurges(name string, moments []time.Time) {
+	if len(moments) == 0 {
+		return
+	}
+	if h.Purges == nil {
+		h.Purges = map[string][]time.Time{}
+	}
+	h.Purges[name] = moments[max(0, len(moments)-purgesKept):]
+}
+
+// notePurges names the moments before the stream purges that precede each restore point, if a backup reaches back to them.
+func (o *RestoreOptions) notePurges(c *catalog, points []*point) {
+	heads := c.committed()
+	for _, p := range points {
+		var moments []time.Time
+		oldest := p.asOf
+		for _, h := range heads {
+			if moments = append(moments, h.Purges[p.name]...); h.Streams[p.name] > 0 && h.From.Before(oldest) {
+				oldest = h.From
+			}
+		}
+		moments = slices.DeleteFunc(moments, func(t time.Time) bool { return t.Before(later(oldest, p.segment.Created)) || !t.Before(p.asOf) })
+		slices.SortFunc(moments, time.Time.Compare)
+		moments = slices.CompactFunc(moments, time.Time.Equal)
+		for _, t := range moments[max(0, len(moments)-purgesKept):] {
+			bucket, _ := kv.BucketName(p.name)
+			rollback := kvclient.RollbackCommand(bucket, ">", Timestamp(t), o.RollbackFlags...)
+			if o.From != "" {
+				rollback = append(rollback, "--from", o.From)
+			}
+			o.Notify(fmt.Sprintf("warning: bucket %s was purged; for the moment before, add --to-time %s or roll the live bucket back: %s",
+				bucket, Timestamp(t), cli.Words(rollback...)))
+		}
+	}
+}

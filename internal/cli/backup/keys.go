@@ -1,0 +1,261 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/loop"
+)
+
+const (
+	checkpointWait = 15 * time.Second // for a continuous backup to reach a recent moment; its default lag is 10 s
+	checkpointPoll = 500 * time.Millisecond
+	runningWithin  = 90 * time.Second // a continuous backup that is running has written its head this recently
+)
+
+// KeysQuery selects an earlier state of a live bucket.
+type KeysQuery struct {
+	Live     *natskv.Bucket
+	Filter   string
+	Revision *uint64 // if nil, Time selects the state
+	Time     time.Time
+
+	From, Backup string // as in RestoreOptions; either also accepts an unrelated bucket of the same name
+	Notify       func(text string)
+}
+
+func (q *KeysQuery) stream() string { return q.Live.Info.Config.Name }
+
+// Keys is the state of a bucket in a backup.
+type Keys struct {
+	Backup   string
+	AsOf     time.Time
+	Revision uint64
+	Entries  []api.PastEntry // see kvclient.SavedState
+}
+
+// ReadKeys returns a bucket's keys at a moment, for a rollback. It verifies every file that the state depends on.
+func (s *Store) ReadKeys(ctx context.Context, session *cli.Session, q KeysQuery) (*Keys, error) {
+	var owner Owner
+	session.Tolerate("STREAM.LIST")
+	if p, err := (source{kvclient.Client{Session: session}}).origin(ctx); err == nil { // Listing streams may not be permitted.
+		owner = p.owner()
+	}
+	p, err := s.findKeys(ctx, &q, owner)
+	if err == nil {
+		err = q.checkEpoch(p)
+	}
+	var keys *Keys
+	if err == nil {
+		keys, err = s.readKeys(ctx, p, kv.Subject(q.Live.Name, ""), q.Filter)
+	}
+	err = explainDamage(err)
+	if e, ok := errors.AsType[*cli.Error](err); ok {
+		for i := range e.Hints { // The planner advises in the flags of a restore.
+			e.Hints[i] = strings.ReplaceAll(e.Hints[i], "--to-time", "--to")
+		}
+	}
+	return keys, err
+}
+
+// findKeys returns the point that a query selects. Of several owners, it prefers that of the live bucket.
+func (s *Store) findKeys(ctx context.Context, q *KeysQuery, live Owner) (*point, error) {
+	c, err := s.awaitCheckpoint(ctx, q, live)
+	if err != nil {
+		return nil, err
+	}
+	o := &RestoreOptions{From: q.From, Backup: q.Backup, To: q.Time, Streams: []string{q.stream()}, Notify: q.Notify, account: live.Account}
+	if len(c.heads)+len(c.damaged) == 0 {
+		return s.findSingle(ctx, q, o)
+	}
+	if o.From == "" && live != (Owner{}) && slices.ContainsFunc(c.of(live).committed(), o.mayUse) {
+		o.From = live.String()
+	}
+	if c, err = s.chooseOwner(c, o); err != nil {
+		return nil, err
+	}
+	if q.Revision != nil {
+		return s.findRevision(ctx, c, o, *q.Revision)
+	}
+	points, err := s.plan(ctx, c, o)
+	if err != nil {
+		return nil, err
+	}
+	if p := points[0]; !p.asOf.Equal(q.Time) {
+		q.Notify(fmt.Sprintf("warning: no continuous backup covers %s, so the rollback goes back further, to the full copy of %s",
+			Timestamp(q.Time), Timestamp(p.asOf)))
+	}
+	return points[0], nil
+}
+
+// awaitCheckpoint returns the catalog. If a continuous backup is about to save the queried moment, it waits for that.
+func (s *Store) awaitCheckpoint(ctx context.Context, q *KeysQuery, live Owner) (*catalog, error) {
+	info := q.Live.Info
+	running := func(h *head) bool {
+		return h.Follow && selects(h.Selection, q.stream()) && info.TimeStamp.Sub(h.To) < runningWithin && (live == Owner{} || h.Owner == live)
+	}
+	behind := func(h *head) bool {
+		if q.Revision != nil {
+			return h.Streams[q.stream()] < *q.Revision && *q.Revision <= info.State.LastSeq
+		}
+		return h.To.Before(q.Time) && q.Time.Sub(info.TimeStamp) < time.Second // A time may be rounded up to its second's end.
+	}
+	for deadline, first := time.Now().Add(checkpointWait), true; ; first = false {
+		c, err := s.catalog(ctx)
+		if err != nil {
+			return nil, err
+		}
+		heads := c.committed()
+		if i := slices.IndexFunc(heads, running); i < 0 || !behind(heads[i]) || time.Now().After(deadline) {
+			return c, nil
+		}
+		if first {
+			q.Notify("waiting for the continuous backup to save that moment")
+		}
+		if !loop.Sleep(ctx, checkpointPoll) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// findSingle returns the point of a single-stream backup, if that is not later than the queried moment.
+func (s *Store) findSingle(ctx context.Context, q *KeysQuery, o *RestoreOptions) (*point, error) {
+	archives, err := s.findSingles(ctx, "", 1)
+	if err != nil {
+		return nil, err
+	}
+	if len(archives) == 0 {
+		return nil, s.errEmpty()
+	}
+	points, err := s.planSingles(ctx, archives, &RestoreOptions{Streams: o.Streams})
+	if err != nil {
+		return nil, err
+	}
+	p := points[0]
+	if q.Revision != nil && *q.Revision != p.segment.last || q.Revision == nil && q.Time.Before(p.asOf) {
+		return nil, cli.WithHints(errNotCovered(fmt.Sprintf("%s has only one state of the bucket", s.Target), time.Time{}, time.Time{}),
+			"to use it: --to "+Timestamp(p.asOf))
+	}
+	return p, nil
+}
+
+// findRevision returns the point directly after a revision was written, or else the first full copy that ends with it.
+func (s *Store) findRevision(ctx context.Context, c *catalog, o *RestoreOptions, revision uint64) (*point, error) {
+	name := o.Streams[0]
+	heads, err := s.candidates(c, o)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkUnique(s.histories(ctx, c)[name], name, revision); err != nil {
+		return nil, err
+	}
+	var reached time.Time // the end of the first backup that has the revision or later ones
+	for _, h := range slices.Backward(heads) {
+		if h.Streams[name] < revision || !reached.IsZero() && h.From.After(reached) {
+			continue
+		}
+		if reached.IsZero() {
+			reached = h.To
+		}
+		line, err := s.timeline(ctx, c, h)
+		if err != nil {
+			return nil, err
+		}
+		for _, seg := range line.segments[name] {
+			if at, err := s.timeOf(ctx, seg, revision); err != nil || !at.IsZero() {
+				return &point{name: name, backup: h.ID, segment: seg, cutoff: at, asOf: at, upTo: revision}, err
+			}
+		}
+	}
+	return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup has %s at revision %d", kv.Label(name), revision),
+		Hints: []string{"give --to a time instead; cleat backup list shows the times that the backups cover"}}
+}
+
+// checkUnique refuses a revision that several epochs of a stream may have issued.
+func checkUnique(epochs []savedHistory, name string, revision uint64) error {
+	epochs = slices.DeleteFunc(epochs, func(e savedHistory) bool { return e.Revision < revision })
+	var hints []string
+	for _, e := range epochs {
+		if !slices.ContainsFunc(epochs, func(parent savedHistory) bool { return parent.ID == e.Parent }) {
+			hints = append(hints, fmt.Sprintf("one ends at revision %d: --to %s", e.Revision, Timestamp(e.To)))
+		}
+	}
+	if len(hints) < 2 {
+		return nil
+	}
+	return cli.WithHints(cli.Usagef("revision %d is ambiguous, because the backup has several epochs of %s; give a time instead",
+		revision, kv.Label(name)), hints...)
+}
+
+// timeOf returns the first time at which a segment is at a revision, or the zero time if it never is.
+func (s *Store) timeOf(ctx context.Context, seg *segment, revision uint64) (at time.Time, err error) {
+	if seg.Full != nil && seg.Full.Last == revision || seg.Full == nil && revision == 0 {
+		return seg.Time, nil
+	}
+	if i := slices.IndexFunc(seg.changes, func(c increment) bool { return c.After < revision && revision <= c.Last }); i >= 0 {
+		err = s.readFile(ctx, seg.changes[i].file, seg.Config.Name, &visitor{message: func(m *storage.Message) error {
+			if m.Seq == revision {
+				at = time.Unix(0, m.Time).UTC()
+			}
+			return nil
+		}})
+	}
+	return at, err
+}
+
+// checkEpoch refuses a point that has no keys to offer, or that the live bucket does not descend from.
+func (q *KeysQuery) checkEpoch(p *point) error {
+	switch saved := p.segment.history(); {
+	case p.segment.Config.Mirror != nil:
+		return fmt.Errorf("bucket %s was a mirror then, so the backup has none of its keys; choose a time after its promotion", q.Live.Name)
+	case saved == nil, q.From != "", q.Backup != "":
+	case !slices.ContainsFunc(q.Live.History.Line(), func(h api.History) bool { return h.ID == saved.ID }):
+		return &cli.Error{Code: cli.ExitConflict, Hints: []string{"to roll back to its keys anyway, add: --backup " + cli.Words(p.backup)},
+			Err: fmt.Errorf("the backup as of %s is of another bucket named %s, which was deleted or is in another cluster or account",
+				Timestamp(p.asOf), q.Live.Name)}
+	}
+	return nil
+}
+
+// readKeys returns the newest entry at a point of each key that matches a filter. prefix precedes keys in subjects.
+func (s *Store) readKeys(ctx context.Context, p *point, prefix, filter string) (*Keys, error) {
+	local, release, err := s.download(ctx, p.files())
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	st, err := local.replay(ctx, p, true)
+	if err != nil {
+		return nil, err
+	}
+	st.model.expire(p.asOf.UnixNano())
+	stored, newest := st.model.revisions(), map[string]api.PastEntry{}
+	collect := func(m *storage.Message) error {
+		key, isKey := strings.CutPrefix(m.Subject, prefix)
+		if _, ok := slices.BinarySearch(stored, m.Seq); ok && isKey && subject.Match(filter, key) {
+			newest[key] = api.PastEntry{Key: key, Revision: m.Seq, Created: time.Unix(0, m.Time).UTC(), Value: slices.Clone(m.Data),
+				Deleted: kv.OperationOf(m.Header) != kv.Put, Erased: st.blanks[m.Seq], TTL: ownTTL(m, &p.segment.Config),
+				Leased: slices.ContainsFunc(api.LeaseHeaders, func(name string) bool { return header.Has(m.Header, name) })}
+		}
+		return nil
+	}
+	for _, f := range p.files() {
+		if err := local.readFile(ctx, f, p.name, &visitor{message: collect}); err != nil {
+			return nil, err
+		}
+	}
+	return &Keys{Backup: p.backup, AsOf: p.asOf, Revision: st.last, Entries: slices.Collect(maps.Values(newest))}, nil
+}
