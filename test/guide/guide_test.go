@@ -54,9 +54,12 @@ func TestGuide(t *testing.T) {
 			continue
 		}
 		found++
-		t.Run(strings.TrimSuffix(filepath.Base(path), ".md"), func(t *testing.T) {
+		read := func(t *testing.T, defaults bool) {
 			t.Parallel()
 			r := newReader(t)
+			if defaults {
+				r.useBucketDefaults()
+			}
 			if strings.Contains(string(text), "\nnats-server ") {
 				r.installReference()
 			}
@@ -66,7 +69,12 @@ func TestGuide(t *testing.T) {
 			for _, b := range r.withPython(blocks) {
 				r.follow(b)
 			}
-		})
+		}
+		name := strings.TrimSuffix(filepath.Base(path), ".md")
+		t.Run(name, func(t *testing.T) { read(t, false) })
+		if strings.Contains(string(text), "\ncleat server\n") && (!testing.Short() || name == "keys" || name == "undo") {
+			t.Run(name+" with defaults", func(t *testing.T) { read(t, true) })
+		}
 	}
 	if found < 5 {
 		t.Errorf("only %d pages have commands", found)
@@ -131,7 +139,7 @@ func newReader(t *testing.T) *reader {
 	wrapper := fmt.Sprintf(`#!/bin/sh
 case "$1 $*" in
 "server "*" -c "* | "init "*" --check") ;;
-"server "*) shift; set -- server -p %d -m %d "$@" ;;
+"server "*) shift; set -- server -p %d -m %d ${GUIDE_CONFIG:+-c "$GUIDE_CONFIG"} "$@" ;;
 "dev "* | "init "*) command=$1; shift; set -- $command --port %[1]d "$@" ;;
 esac
 exec %[3]q "$@"
@@ -143,6 +151,13 @@ exec %[3]q "$@"
 		fmt.Sprintf("NATS_URL=nats://127.0.0.1:%d", 4222+r.shift))
 	r.libraries()
 	return r
+}
+
+// useBucketDefaults gives the bucket defaults of "cleat init" to the servers that a page starts without a configuration.
+func (r *reader) useBucketDefaults() {
+	r.run(block{text: `cleat init .generated --hosts a,b,c
+		{ echo 'kv {'; grep ' buckets:' .generated/a/cleat.conf; echo '}'; } >.defaults.conf`})
+	r.env = append(r.env, "GUIDE_CONFIG="+filepath.Join(r.dir, ".defaults.conf"))
 }
 
 // installReference puts nats-server where commands find it.

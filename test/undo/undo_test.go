@@ -93,7 +93,7 @@ var mistakes = []struct {
 	{"put", "nats kv put BUCKET db.host wrong", rollBack},
 	{"import", "cleat kv import BUCKET wrong.json --prune > --force", rollBack},
 	{"filter", "cleat kv del BUCKET db.> --force", rollBack},
-	{"ttl", "nats stream edit KV_BUCKET --max-age 1s --dupe-window 1s --force", func(o operator) {
+	{"ttl", "nats kv edit BUCKET --ttl 1s", func(o operator) {
 		rollback := o.suggested("EDIT")
 		refusal, _ := o.try(rollback)
 		o.run(o.find(`first: (cleat kv edit .*)`, refusal))
@@ -102,7 +102,8 @@ var mistakes = []struct {
 	{"keypurge", "nats kv purge BUCKET db.host --force", func(o operator) {
 		o.run("cleat kv rollback BUCKET db.host --force --from-backup TARGET --to " + o.lastGood())
 	}},
-	{"streampurge", "nats stream purge KV_BUCKET --force", func(o operator) { o.run(o.suggested("STREAM PURGE")) }},
+	// This is the request of "nats stream purge", which needs a terminal for a bucket.
+	{"streampurge", "nats request $JS.API.STREAM.PURGE.KV_BUCKET {}", func(o operator) { o.run(o.suggested("STREAM PURGE")) }},
 	{"deletion", "nats kv del BUCKET --force", func(o operator) { o.run("cleat backup restore TARGET --bucket BUCKET") }},
 }
 

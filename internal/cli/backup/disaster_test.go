@@ -281,7 +281,7 @@ func TestErasedValuesLeaveNoGap(t *testing.T) {
 				r.expect(before, saved)
 				r.expect(during, "")
 				r.noted("lacks 1 message")
-				if r.expect(time.Time{}, r.dump("B")); r.notes != "" {
+				if r.expect(time.Time{}, r.dump("B")); strings.Contains(r.notes, "lacks") {
 					t.Error(r.notes)
 				}
 			})

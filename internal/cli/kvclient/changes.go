@@ -127,7 +127,9 @@ func (c Client) Get(ctx context.Context, b *natskv.Bucket, key string, revision 
 			return nil, err
 		}
 	}
-	if revision > 0 && revision <= b.Info.State.LastSeq && (found.Erased || found.entry.Revision == 0) {
+	state := &b.Info.State
+	mayBeRemoved := revision > 0 && revision <= state.LastSeq && (revision < state.FirstSeq || state.NumDeleted > 0)
+	if found.Erased || found.entry.Revision == 0 && mayBeRemoved {
 		hint := AsOf{c, b.Name, revision}.past().BackupHint(&b.Info.Config, key)
 		return nil, cli.WithHints(ExplainRevision(jetstream.ErrKeyNotFound, b.Name, key, revision), hint)
 	}

@@ -646,6 +646,15 @@ step("retention and audit are turned on in the settings, and the history then re
   await see(page, /B retained, \d+ \w+ back/);
   await button(page, "Settings").click();
   assert.equal(await page.getByLabel("Compact after").inputValue(), "2h");
+
+  await page.locator("input[name=ttl]").fill("1h");
+  await button(page, "Save").click();
+  await see(page, /The TTL discards 1 key within/);
+  await button(page, "Discard and save").click();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  await button(page, "Timeline").click();
+  await page.getByRole("listitem").filter({ hasText: /max_age: 0s → 1h.*ada@APP/ }).getByRole("button").click();
+  await page.getByRole("listbox", { name: "Keys at this moment" }).getByText("good").waitFor();
   await page.context().close();
 });
 

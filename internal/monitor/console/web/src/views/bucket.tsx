@@ -82,6 +82,7 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
             {writable && <button type="button" class="main" onClick={write}>New key</button>}
             {writable && <button type="button" onClick={() => setOpen({ what: "import" })}>Import</button>}
             <button type="button" onClick={() => setOpen({ what: "export" })}>Export</button>
+            <button type="button" title="See earlier states, and undo changes" onClick={timeline}>Timeline</button>
             <button type="button" onClick={() => setOpen({ what: "settings" })}>Settings</button>
           </div>
         </div>
@@ -90,7 +91,6 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
           <span>{size(bucket.info.state.bytes)}</span>
           <span>history {c.max_msgs_per_subject}</span>
           <span title={leaderOf(bucket)}>{c.num_replicas > 1 ? `${c.num_replicas} replicas, leader` : "on"} {serverName(leaderOf(bucket))}</span>
-          <button type="button" class="plain small" onClick={timeline}>Timeline</button>
           {!bucket.mirror && <button type="button" class="plain small" onClick={() => go({ view: "leases", bucket: bucket.name })}>Locks and leases</button>}
           {!writable && session.value?.user !== undefined && <span class="mark same">{bucket.mirror ? "read-only mirror" : "read-only"}</span>}
           {late && <span class="bad">{late}</span>}

@@ -2,6 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { Retained } from "../parts/retained";
 import { Ago, Dialog, Empty, Field, Problem, Submit, Unknown, useAction, useKeys, useLoad } from "../parts/ui";
+import { discards } from "../discard";
 import { count, duration, parseDuration, serverName, size, span } from "../format";
 import { liveKeyCount } from "../keycount";
 import { go, href } from "../route";
@@ -170,6 +171,7 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
   const fixed = bucket !== undefined && !mayPublish(`$JS.API.STREAM.UPDATE.${bucket.stream}`);
   const s = bucket ? settingsOf(bucket) : { ...fresh, replicas: clustered() ? 3 : 1 };
   const action = useAction();
+  const [losses, setLosses] = useState<string[]>([]); // shown for the present input; the next submit accepts them
   const form = useRef<HTMLFormElement>(null);
   const submit = (e: SubmitEvent) => {
     e.preventDefault();
@@ -193,6 +195,8 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
       };
       if (!validBucket.test(next.name)) throw new Error("A bucket name can contain only letters, digits, _ and -.");
       if (bucket) {
+        const found = losses.length ? [] : await discards(bucket.name, next);
+        if (found.length) return setLosses(found);
         await editBucket(bucket, next);
         tell(`Updated bucket ${next.name}.`);
       } else {
@@ -204,7 +208,7 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
   };
   return (
     <Dialog title={bucket ? `Settings for ${bucket.name}` : "New bucket"} onClose={onClose}>
-      <form ref={form} onSubmit={submit}>
+      <form ref={form} onSubmit={submit} onInput={() => losses.length && setLosses([])}>
         <fieldset disabled={fixed}>
           {!bucket && <Field label="Name"><input name="name" required autofocus spellcheck={false} placeholder="my_kv_store" /></Field>}
           <Field label="Description"><input name="description" defaultValue={s.description} /></Field>
@@ -241,11 +245,12 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
             </Field>
           )}
         </fieldset>
+        {losses.length > 0 && <p class="meanwhile" role="alert">{losses.join(" ")}</p>}
         <Problem error={action.error} />
         <footer>
           {onDelete && mayPublish(`$JS.API.STREAM.DELETE.${bucket!.stream}`) && <button type="button" class="danger left" onClick={onDelete}>Delete bucket…</button>}
           <button type="button" onClick={() => onClose()}>{fixed ? "Close" : "Cancel"}</button>
-          {!fixed && <Submit busy={action.busy}>{bucket ? "Save" : "Create"}</Submit>}
+          {!fixed && <Submit busy={action.busy} class={losses.length ? "danger" : "main"}>{losses.length ? "Discard and save" : bucket ? "Save" : "Create"}</Submit>}
         </footer>
       </form>
     </Dialog>

@@ -1,7 +1,7 @@
 // The servers: who is there, who leads, what is wrong, how much is done and how quickly.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Fleet, look, type Operations, operations, operator, quantile, type Server, signInOperator } from "../fleet";
-import { count, plural, size } from "../format";
+import { count, plural, serverName, size } from "../format";
 import type { Chart, Line } from "../parts/chart";
 import { Ago, Dialog, Problem, Unknown, useLoad } from "../parts/ui";
 import { useTick } from "./buckets";
@@ -67,7 +67,7 @@ function ServerRow({ s, leader }: { s: Server; leader: string | null }) {
   return (
     <tr>
       <td>
-        <span class={s.online && !s.problem ? "state good" : "state bad"}>{s.name}</span>
+        <span class={s.online && !s.problem ? "state good" : "state bad"} title={s.name}>{serverName(s.name)}</span>
         {s.name === leader && <small>meta leader</small>}
         {s.here && <small>serves this console</small>}
         {!s.online && <small class="bad">unreachable</small>}
@@ -120,14 +120,14 @@ function Charts({ fleet, tick }: { fleet: Fleet; tick: number }) {
   const names = fleet.all ? fleet.servers.map((s) => s.name) : [];
   const stats = (r: Reading, name: string) => r.servers.find((s) => s.name === name)?.stats;
   const messages: Line[] = names.map((name) => ({
-    name,
+    name: serverName(name),
     values: pairs.map(([a, b]) => {
       const [x, y] = [stats(a, name), stats(b, name)];
       return x && y && y.at > x.at ? rate(x.messages, y.messages, y.at - x.at) : null;
     }),
   }));
-  const cpu: Line[] = names.map((name) => ({ name, values: pairs.map(([, r]) => stats(r, name)?.cpu ?? null) }));
-  const here = fleet.servers.find((s) => s.here)?.name;
+  const cpu: Line[] = names.map((name) => ({ name: serverName(name), values: pairs.map(([, r]) => stats(r, name)?.cpu ?? null) }));
+  const here = serverName(fleet.servers.find((s) => s.here)?.name ?? "this server");
   return (
     <div class="charts">
       <Plot title={`Key operations per second on ${here}`} unit="" times={times} lines={rates} empty="No key operations since this server started." />

@@ -49,6 +49,10 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () =
           {skipped.length > skippedShownMax && ` and ${count(skipped.length - skippedShownMax)} more`}
         </p>
       )}
+      {skipped.some((s) => s.reason === "purged") && <BackupHint bucket={p.bucket} pattern={p.pattern} moment={String(p.at.time ?? p.at.revision)} />}
+      {skipped.some((s) => s.reason === "expired") && p.bucket.info.config.max_age > 0 && (
+        <p class="quiet">If the bucket's TTL is a mistake, change it in the bucket's settings first.</p>
+      )}
       {changes.length > 0 && (
         <p class="quiet">
           The rollback writes new revisions {transactions === 1 ? "in one atomic transaction" : `in ${transactions} transactions, each of them atomic`}.
@@ -67,4 +71,10 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () =
       </footer>
     </>
   );
+}
+
+/** BackupHint names the command that reaches a moment which the bucket no longer has. Backups have no keys of a mirror. */
+export function BackupHint(p: { bucket: Bucket; pattern: string; moment: string }) {
+  if (p.bucket.mirror) return null;
+  return <p class="quiet">A backup may have that state: <code>cleat kv rollback {p.bucket.name} '{p.pattern}' --to '{p.moment}' --from-backup TARGET</code></p>;
 }

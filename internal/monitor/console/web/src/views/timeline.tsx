@@ -10,7 +10,8 @@ import { List } from "../parts/list";
 import { Retained } from "../parts/retained";
 import { Difference, Value } from "../parts/text";
 import { Empty, Loading, Problem, Since, Submit, useKeys, useLoad } from "../parts/ui";
-import { RollbackDialog } from "./rollback";
+import { Events } from "./events";
+import { BackupHint, RollbackDialog } from "./rollback";
 
 export function TimelineView({ name, at }: { name: string; at: string | null }) {
   const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
@@ -25,6 +26,7 @@ export function TimelineView({ name, at }: { name: string; at: string | null }) 
           <p class="quiet">Start one in the bucket's settings, or with <code>cleat kv edit {name} --retain 24h</code></p>
           {back}
         </Empty>
+        <Events bucket={bucket} pattern=">" />
       </main>
     );
   }
@@ -82,6 +84,7 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
           <Submit busy={false} class="">Show</Submit>
         </form>
         <Problem error={invalid ?? feed.error.value} />
+        <Events bucket={bucket} pattern={pattern} onShow={show} />
         {!changes ? (
           !feed.error.value && <Loading text="Loading changes…" />
         ) : changes.length === 0 ? (
@@ -151,6 +154,7 @@ function MomentPanel(p: { bucket: Bucket; pattern: string; text: string; change:
         </div>
       </div>
       <Problem error={error} />
+      {String(error).includes("outside the retention window") && <BackupHint bucket={p.bucket} pattern={p.pattern} moment={parseMoment(p.text).time ?? p.text} />}
       {!state && !error && <Loading text="Reading the past…" />}
       {state && p.change && <ChangeDetail bucket={p.bucket} change={p.change} />}
       {state && <Keys state={state} />}

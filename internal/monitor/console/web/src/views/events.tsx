@@ -1,0 +1,61 @@
+// A bucket's stream purges and edits, which have no revision and so are not among its changes.
+import { exact } from "../format";
+import { Problem, useLoad } from "../parts/ui";
+import { type Bucket, describeWriter, now, type Writer } from "../store";
+import { useTick } from "./buckets";
+
+interface BucketEvent {
+  operation: "STREAM PURGE" | "EDIT";
+  time: string;
+  after: number;
+  writer?: Writer;
+  filter?: string;
+  partial?: boolean;
+  changes?: { name: string; from: string; to: string }[];
+}
+
+const unknownField = 10025; // the error of a server that records no events
+
+async function eventsOf(b: Bucket, pattern: string): Promise<BucketEvent[]> {
+  const body = JSON.stringify({ subjects_filter: b.prefix + pattern, cleat_events: true });
+  const reply = await now().nc.request(`$JS.API.STREAM.INFO.${b.stream}`, body, { timeout: 20_000 });
+  const { error, cleat_events = [] } = reply.json<{ error?: { err_code: number; description: string }; cleat_events?: BucketEvent[] }>();
+  if (error && error.err_code !== unknownField) throw new Error(`Cannot list purges and edits: ${error.description}.`);
+  return cleat_events.reverse();
+}
+
+/** before returns the nanosecond before a time in UTC. A Date has only milliseconds. */
+function before(time: string): string {
+  const [second = "", fraction = "0"] = time.slice(0, -1).split(".");
+  const nanos = Number(fraction.padEnd(9, "0"));
+  return nanos ? `${second}.${String(nanos - 1).padStart(9, "0")}Z` : new Date(Date.parse(time) - 1).toISOString().replace("Z", "999999Z");
+}
+
+const keysOf = (e: BucketEvent) => e.filter?.split(".").slice(2).join(".") || ">";
+
+function summary(e: BucketEvent): string {
+  if (e.operation === "EDIT") return (e.changes ?? []).map((c) => (c.from === c.to ? `${c.name} changed` : `${c.name}: ${c.from} → ${c.to}`)).join(", ");
+  return (e.partial ? "some revisions of " : "") + (keysOf(e) === ">" ? "all keys" : keysOf(e));
+}
+
+/** Events lists them, newest first. onShow opens a moment of the retention window, if the bucket has one. */
+export function Events({ bucket, pattern, onShow }: { bucket: Bucket; pattern: string; onShow?: (moment: string) => void }) {
+  const { value: events, error } = useLoad(() => eventsOf(bucket, pattern), [pattern, useTick()]);
+  if (!events?.length) return <Problem error={error} />;
+  return (
+    <ul class="events" aria-label="Purges and edits">
+      {events.map((e, i) => (
+        <li key={events.length - i}>
+          <span class={e.operation === "EDIT" ? "mark update" : "mark delete"}>{e.operation.toLowerCase()}</span> {summary(e)}
+          <small>
+            <time dateTime={e.time}>{exact(new Date(e.time))}</time>, after revision {e.after}, by {e.writer ? describeWriter(e.writer) : "an unknown user"}{" "}
+            {e.operation === "EDIT" && onShow && <button type="button" class="plain small" onClick={() => onShow(before(e.time))}>Show the moment before</button>}
+          </small>
+          {e.operation !== "EDIT" && !bucket.mirror && (
+            <small>Undo: <code>cleat kv rollback {bucket.name} '{keysOf(e).replaceAll("'", "'\\''")}' --to {before(e.time)} --from-backup TARGET</code></small>
+          )}
+        </li>
+      ))}
+    </ul>
+  );
+}
