@@ -225,7 +225,7 @@ func (f *Follower) newWriter() *writer {
 // try again with the same writer. After a non-nil err, the writer must not be used again.
 func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	began := time.Now() // Log time may be ahead of this clock, which would hide the backup's age.
-	failover := f.Session.API().Attempt()
+	failover := w.source.API().Attempt()
 	v, err := w.source.survey(ctx, f.Selection)
 	switch {
 	case err != nil:
