@@ -71,6 +71,10 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			if flag := input.given(); file == "" && flag != "" {
 				return cli.Usagef("--%s requires --file", flag)
 			}
+			pattern, err := filterBelow(input.Prefix, pattern)
+			if err != nil {
+				return err
+			}
 			entries, erased, err := entriesAt(ctx, r, args[0], pattern, &at)
 			if err != nil {
 				return err
@@ -82,7 +86,7 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 				if err != nil {
 					return err
 				}
-				if err := f.CheckParents(kvclient.Values(entries)); err != nil {
+				if err := f.CheckParents(kvclient.Values(entries)); err != nil && !input.Nested {
 					return input.refused(err)
 				}
 				after = f.Keys

@@ -4,159 +4,161 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/export"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
+type exportOptions struct {
+	renderer       export.Renderer
+	file, template string
+	at             kvclient.Moment
+	check          string
+	checkTimeout   time.Duration
+	watch          bool
+	debounce       time.Duration
+	exec           hook
+}
+
 func newExportCommand(k *kvCommand) *cobra.Command {
-	var file, command string
-	var watch bool
-	var chosen keyfile.Format
-	var at kvclient.Moment
-	var debounce time.Duration
+	o := &exportOptions{exec: hook{retry: true}}
 	cmd := &cobra.Command{
 		Use:   "export <bucket> [key]",
 		Short: "Export keys and their values to a file",
-		Long: `Exports keys and their latest values in a format that import reads back. The key may contain wildcards: 'users.>'.
+		Long: `Exports keys and their latest values. The key may contain wildcards: 'users.>'.
 
-The format is that of --format or -o, or the one that the name of --file implies, and otherwise YAML. Only YAML, JSON
-and CSV can hold binary values.
+By default it writes a flat list that import reads back. The format is that of --format or -o, or the one that the name
+of --file implies, and otherwise YAML. Only YAML, JSON and CSV can hold binary values. For an application's own file,
+use --format raw (the value of one key), --nested, --env-names or --template.
 
-With --watch it keeps the file current until it is interrupted. Each update is an atomic rename and contains whole
-transactions only. During an outage the file keeps its last content.
+A template is a Go text/template, in which . maps keys to values and a missing key is an error. Its functions are
+key NAME, keyOr NAME DEFAULT, tree PREFIX, children PREFIX, fromJSON, quote and shellQuote.
+
+The file is replaced by atomic rename, after --check has accepted the new one. With --watch it is kept current, and
+contains whole transactions only. It keeps its last content during an outage, and when its keys are lost instead of deleted.
 
 With --exec it also runs a shell command at the start and after each replacement of the file. A failed run is retried
-with backoff. The command gets CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
+with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
 		Example: `  cleat kv export CONFIG > config.yaml
-  cleat kv export CONFIG 'app.>' --file app.json --watch --exec 'systemctl reload app'`,
+  cleat kv export CONFIG nginx.conf --format raw --file nginx.conf --check 'nginx -t -c "$CLEAT_FILE"'
+  cleat kv export CONFIG --prefix app --nested --file app.json --watch --exec 'systemctl reload app'`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
+		PreRunE: func(cmd *cobra.Command, args []string) error {
+			return cmp.Or(o.checkFlags(cmd), o.prepareRenderer(k.format, patternOf(args)))
+		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			format, err := exportFormat(chosen, r.out.Format, file)
-			if err != nil {
-				return err
-			}
-			r.warnOfHiddenKeys(ctx, args[0], patternOf(args))
-			if watch {
-				return exportOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: patternOf(args),
-					Debounce: debounce, Notify: note}, format, file, command)
-			}
-			entries, _, err := entriesAt(ctx, r, args[0], patternOf(args), &at)
-			if err != nil {
-				return err
-			}
-			if len(entries) == 0 && len(args) > 1 {
-				note(fmt.Sprintf("warning: the export is empty, because no key of %s matches %s", args[0], args[1]))
-			}
-			if keys := kvclient.Temporary(entries); len(keys) > 0 {
-				note("warning: an import makes these keys permanent, because an export has no leases or TTLs: " + strings.Join(firstLines(keys), ", "))
-			}
-			return r.export(args[0], kvclient.Values(entries), format, file)
+			return exportRun{o, r, args[0]}.run(ctx)
 		}),
 	}
-	cmd.Flags().StringVar(&file, "file", "", "write to `FILE`")
-	cmd.Flags().Var(&chosen, "format", "the format: "+strings.Join(keyfile.WritableFormats(), ", "))
-	register(cmd, "format", cobra.FixedCompletions(keyfile.WritableFormats(), cobra.ShellCompDirectiveNoFileComp))
-	cmd.Flags().BoolVar(&watch, "watch", false, "keep the file current until interrupted")
-	cmd.Flags().StringVar(&command, "exec", "", "with --watch, run this shell `COMMAND` after each replacement of the file")
-	addDebounceFlag(cmd, &debounce, "--watch")
-	addAtFlag(cmd, &at, "watch")
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		switch execs := cmd.Flags().Changed("exec"); {
-		case execs && !watch:
-			return cli.Usagef("--exec requires --watch")
-		case execs && strings.TrimSpace(command) == "":
-			return cli.Usagef("--exec needs a command")
-		case watch && file == "":
-			return cli.Usagef("--watch requires --file")
-		}
-		return checkDebounce(cmd, debounce, "--watch", watch)
-	}
+	f := cmd.Flags()
+	f.StringVar(&o.file, "file", "", "write to `FILE`")
+	f.Var(exportFormat{&o.renderer.Format}, "format", "the format: "+strings.Join(exportFormats(), ", "))
+	register(cmd, "format", cobra.FixedCompletions(exportFormats(), cobra.ShellCompDirectiveNoFileComp))
+	f.Var((*prefixFlag)(&o.renderer.Prefix), "prefix", "export only the keys below `PREFIX`, and strip it from their names")
+	f.BoolVar(&o.renderer.Nested, "nested", false, "write nested YAML, JSON or TOML with lists, numbers and booleans")
+	f.BoolVar(&o.renderer.EnvNames, "env-names", false, "write a .env file with valid variable names, such as DB_HOST for db.host")
+	f.StringVar(&o.template, "template", "", "render the keys with the template in `FILE`")
+	f.StringVar(&o.check, "check", "", "keep the old file unless this shell `COMMAND` accepts the new one, named by $CLEAT_FILE")
+	f.Var(cli.NewDuration(&o.checkTimeout, 30*time.Second), "check-timeout", "stop the --check command after this long, which counts as a failure")
+	f.BoolVar(&o.watch, "watch", false, "keep the file current until interrupted")
+	f.BoolVar(&o.renderer.AllowEmpty, "allow-empty", false, "replace the file even if its keys or its shape are missing")
+	o.exec.addFlags(cmd, "with --watch, run this shell `COMMAND` after each replacement of the file")
+	addDebounceFlag(cmd, &o.debounce, "--watch")
+	addAtFlag(cmd, &o.at, "watch")
 	return cmd
 }
 
-// exportFormat chooses the format of an export from --format, -o and the file name.
-func exportFormat(chosen keyfile.Format, output cli.Format, file string) (keyfile.Format, error) {
-	var fromOutput keyfile.Format
+func (o *exportOptions) checkFlags(cmd *cobra.Command) error {
+	switch given := cmd.Flags().Changed; {
+	case given("exec") && !o.watch:
+		return cli.Usagef("--exec requires --watch")
+	case o.watch && o.file == "":
+		return cli.Usagef("--watch requires --file")
+	case given("check") && strings.TrimSpace(o.check) == "":
+		return cli.Usagef("--check needs a command")
+	case given("check") && o.file == "":
+		return cli.Usagef("--check requires --file")
+	case given("check-timeout") && !given("check"):
+		return cli.Usagef("--check-timeout requires --check")
+	case o.checkTimeout <= 0:
+		return cli.Usagef("--check-timeout must be positive")
+	case given("template") && o.template == "":
+		return cli.Usagef("--template needs a file")
+	}
+	return cmp.Or(o.exec.checkFlags(cmd), checkDebounce(cmd, o.debounce, "--watch", o.watch))
+}
+
+// prepareRenderer sets the filter, and chooses the format from the flags, -o and the file name.
+func (o *exportOptions) prepareRenderer(output cli.Format, pattern string) (err error) {
+	r := &o.renderer
+	if !kv.ValidPattern(pattern) && r.Nested { // The read may use a wider filter.
+		return kvclient.Explain(jetstream.ErrInvalidKey, "", pattern)
+	}
+	if r.Filter, err = filterBelow(r.Prefix, pattern); err != nil {
+		return err
+	}
 	if output != cli.Table {
-		fromOutput = keyfile.Format(output)
-	}
-	switch format := cmp.Or(chosen, fromOutput, keyfile.FormatOfName(file), keyfile.YAML); {
-	case fromOutput != "" && fromOutput != format:
-		return "", cli.Usagef("--format %s contradicts -o %s", chosen, output)
-	case !slices.Contains(keyfile.WritableFormats(), string(format)):
-		return "", cli.Usagef("export cannot write %s: use one of %s", format, strings.Join(keyfile.WritableFormats(), ", "))
-	default:
-		return format, nil
-	}
-}
-
-// marshalKeys encodes an export. It removes the keys that the format cannot hold from keys, and returns their quoted names.
-func marshalKeys(keys keyfile.Keys, format keyfile.Format) (data []byte, omitted []string, err error) {
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		if !format.Holds(key, keys[key]) {
-			omitted = append(omitted, strconv.Quote(key))
-			delete(keys, key)
+		if r.Format = cmp.Or(r.Format, keyfile.Format(output)); r.Format != keyfile.Format(output) {
+			return cli.Usagef("--format %s contradicts -o %s", r.Format, output)
 		}
 	}
-	data, err = keyfile.Marshal(keys, format)
-	return data, omitted, err
-}
-
-// warnOfEscapes names the exported keys that a dotenv library may misread.
-func warnOfEscapes(keys keyfile.Keys, format keyfile.Format) {
-	if format == keyfile.Env {
-		if escaped := keyfile.EscapedInEnv(keys); len(escaped) > 0 {
-			note("warning: these values are escaped for a shell, and a dotenv library may keep the backslashes; use another format for it: " + strings.Join(escaped, ", "))
-		}
+	if o.template != "" {
+		return o.loadTemplate()
 	}
+	fallback := keyfile.YAML
+	if r.EnvNames {
+		fallback = keyfile.Env
+	}
+	switch r.Format = cmp.Or(r.Format, keyfile.FormatOfName(o.file), fallback); {
+	case !slices.Contains(exportFormats(), string(r.Format)):
+		return cli.Usagef("export cannot write %s: use one of %s", r.Format, strings.Join(exportFormats(), ", "))
+	case r.Nested && !r.Format.Nests():
+		return cli.Usagef("--nested writes yaml, json or toml, not %s", r.Format)
+	case r.EnvNames && r.Format != keyfile.Env:
+		return cli.Usagef("--env-names writes the format env, not %s", r.Format)
+	case r.Format == export.Raw && subject.HasWildcard(r.Filter):
+		return cli.Usagef("--format raw needs one key, without wildcards")
+	}
+	return nil
 }
 
-// export writes keys to a file, or to standard output if file is "". If the file format cannot hold some
-// keys, it writes the other keys and then returns an error.
-func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Format, file string) error {
-	data, omitted, err := marshalKeys(keys, format)
+func (o *exportOptions) loadTemplate() error {
+	r := &o.renderer
+	if r.Format != "" || r.Nested || r.EnvNames {
+		return cli.Usagef("--template cannot be combined with --format, --output, --nested or --env-names")
+	}
+	data, err := os.ReadFile(o.template)
 	if err != nil {
 		return err
 	}
-	warnOfEscapes(keys, format)
-	var nonstandard []string
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		if !kv.ValidKey(key) {
-			nonstandard = append(nonstandard, strconv.Quote(key))
-		}
+	if r.Template, err = export.ParseTemplate(o.template, data); err != nil {
+		return cli.Usagef("%w", err)
 	}
-	if file == "" {
-		_, err = r.out.Write(data)
-	} else if err = os.WriteFile(file, data, 0o600); err == nil { // The values may be secrets.
-		fmt.Fprintf(cli.Stderr, "%s of %s written to %s\n", cli.Plural(len(keys), "key"), bucket, file)
-	}
-	if len(nonstandard) > 0 {
-		fmt.Fprintf(cli.Stderr, "cleat: warning: most clients reject these keys, so the export marks them as nonstandard: %s\n",
-			strings.Join(firstLines(nonstandard), ", "))
-	}
-	if err == nil && len(omitted) > 0 {
-		return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the export omits %s whose name or value %s cannot represent", cli.Plural(len(omitted), "key"), format),
-			Hints: append(firstLines(omitted), "YAML and JSON hold any value, and a backup includes every key: cleat backup --help")}
-	}
-	return err
+	return nil
 }
 
-// warnOfHiddenKeys warns if the user's grants may hide keys from the result. It ignores errors, because the read itself
-// reports them.
-func (r *clientRun) warnOfHiddenKeys(ctx context.Context, bucket, pattern string) {
-	if all, err := r.ReadsAll(ctx, bucket, pattern); !all && err == nil {
-		note("warning: the result may be incomplete, because the user may not read all keys that match " + pattern + " in bucket " + bucket)
+func exportFormats() []string { return append(keyfile.WritableFormats(), string(export.Raw)) }
+
+// exportFormat is the value of --format.
+type exportFormat struct{ *keyfile.Format }
+
+func (f exportFormat) Set(name string) error {
+	if strings.EqualFold(name, string(export.Raw)) {
+		*f.Format = export.Raw
+	} else if f.Format.Set(name) != nil {
+		return fmt.Errorf("use one of %s", strings.Join(exportFormats(), ", "))
 	}
+	return nil
 }

@@ -13,6 +13,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
@@ -32,12 +34,43 @@ func firstLines(lines []string) []string {
 	return lines
 }
 
+// noteKeys prints a message that ends with a list of keys, unless the list is empty.
+func noteKeys(text string, keys []string) {
+	if len(keys) > 0 {
+		note(text + ": " + strings.Join(firstLines(keys), ", "))
+	}
+}
+
 // readInput reads a file, or standard input for "-".
 func readInput(ctx context.Context, file string) ([]byte, error) {
 	if file == "-" {
 		return cli.ReadAll(ctx, os.Stdin)
 	}
 	return os.ReadFile(file)
+}
+
+// prefixFlag is the value of --prefix, without a final dot.
+type prefixFlag string
+
+func (p *prefixFlag) String() string { return string(*p) }
+func (p *prefixFlag) Type() string   { return "PREFIX" }
+
+// Set refuses an empty prefix, because an unset shell variable would otherwise widen a prune to the whole bucket.
+func (p *prefixFlag) Set(text string) error {
+	if *p = prefixFlag(strings.TrimSuffix(text, ".")); !kv.ValidKey(string(*p)) {
+		return errors.New("use a key without wildcards, such as app or app.web")
+	}
+	return nil
+}
+
+// filterBelow limits a filter to the keys below a prefix.
+func filterBelow(prefix, pattern string) (string, error) {
+	filter := kvclient.Below(prefix, pattern)
+	if filter == "" && pattern != "" {
+		return "", cli.Usagef("%s matches no key below --prefix %s: a filter names full keys, such as %s",
+			pattern, prefix, keyfile.Join(prefix, pattern))
+	}
+	return filter, nil
 }
 
 // fileFlags control how import and diff read a file.
@@ -49,12 +82,14 @@ type fileFlags struct {
 func (o *fileFlags) add(cmd *cobra.Command) {
 	fs := pflag.NewFlagSet("file", pflag.ContinueOnError)
 	fs.Var(&o.Format, "format", "the file's format: "+strings.Join(keyfile.Formats(), ", ")+" (default: detected)")
-	fs.BoolVar(&o.Flatten, "flatten", false, "store nested mappings and lists as dotted keys, such as db.hosts.0 (default for YAML and TOML, unless the bucket has the parent key)")
+	fs.BoolVar(&o.Flatten, "flatten", false, "store nested mappings and lists as dotted keys, such as db.hosts.0 (the default, unless the bucket has the parent key)")
 	fs.Var(&o.InvalidKeys, "invalid-keys", "rename invalid keys (hosts[0] to hosts.0, a:b to a_b) or skip them, instead of refusing the file")
 	fs.BoolVar(&o.SlashesToDots, "slashes-to-dots", false, "store /shop/color as shop.color, so that filters such as 'shop.>' match it")
 	fs.StringSliceVar(&o.Profiles, "profile", nil, "read the documents of this Spring `PROFILE`, after those without a profile")
 	fs.IntVar(&o.Document, "document", 0, "read only the `N`th YAML document or ConfigMap")
 	fs.BoolVar(&o.Lenient, "lenient", false, "flatten, rename invalid keys, keep the last of duplicates, and read the active Spring profile")
+	fs.Var((*prefixFlag)(&o.Prefix), "prefix", "add `PREFIX` and a dot to the file's keys, and ignore all keys outside PREFIX.>")
+	fs.BoolVar(&o.Nested, "nested", false, "include the file's structure and types as the key PREFIX._shape, for export --nested")
 	o.set = fs
 	cmd.Flags().AddFlagSet(fs)
 	register(cmd, "format", cobra.FixedCompletions(keyfile.Formats(), cobra.ShellCompDirectiveNoFileComp))
@@ -76,6 +111,8 @@ func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error
 	switch {
 	case o.set.Changed("document") && o.Document < 1:
 		return nil, cli.Usagef("invalid --document %d: the first is 1", o.Document)
+	case o.Nested && (len(o.Profiles) > 0 || o.set.Changed("flatten") && !o.Flatten):
+		return nil, cli.Usagef("--nested cannot be combined with --profile or --flatten=false")
 	case o.Document > 0 && len(o.Profiles) > 0:
 		return nil, cli.Usagef("--document cannot be combined with --profile")
 	}

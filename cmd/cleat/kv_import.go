@@ -1,9 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -12,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -28,10 +32,14 @@ type changeRecord struct {
 	After    *sideOf `json:"after"`    // null for a deletion
 }
 
+type importOptions struct {
+	input      fileFlags
+	prune      string
+	force, dry bool
+}
+
 func newImportCommand(k *kvCommand) *cobra.Command {
-	var force, dry bool
-	var prune string
-	var input fileFlags
+	o := new(importOptions)
 	cmd := &cobra.Command{
 		Use:   "import <bucket> <file>",
 		Short: "Import keys from a file, after a preview of the changes",
@@ -40,7 +48,8 @@ func newImportCommand(k *kvCommand) *cobra.Command {
 The format is detected from the file's name and content; --format overrides it:
 
   yaml, toml   nested values become dotted keys, unless the bucket has a key with the parent's name
-  json         an object, which may have comments; nested values need --flatten
+  json         the same; it may have comments
+  ini          sections become prefixes
   env          a .env file; variables are not expanded
   properties   a Java .properties file; variables are not expanded
   csv          two columns, or a header row with key, value and optionally encoding
@@ -49,10 +58,12 @@ The format is detected from the file's name and content; --format overrides it:
   configmap    the data and binaryData of Kubernetes ConfigMaps; other manifests are skipped
 
 A file that is invalid or ambiguous is refused, and nothing changes. The refusal lists every problem and the flag that
-resolves it. Each key is written with compare-and-swap: a key that another client changed after the preview is left
-alone and reported.`,
+resolves it.
+
+An import of up to 1,000 changes is one transaction. If another client changes one of its keys after the preview,
+nothing changes and the exit code is 4. An import that cannot be a transaction says so before it writes.`,
 		Example: `  cleat kv import CONFIG config.yaml
-  cleat kv import CONFIG values.yaml --prune 'app.>' --dry-run
+  cleat kv import CONFIG app.yaml --prefix app --nested --prune 'app.>' --dry-run
   consul kv export | cleat kv import CONFIG - --slashes-to-dots --invalid-keys rename --force`,
 		Args: cli.Args("<bucket> <file>"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
@@ -61,71 +72,112 @@ alone and reported.`,
 			}
 			return k.completeBuckets(cmd, args, prefix)
 		},
-		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			if prune != "" && !kv.ValidPattern(prune) {
-				return fmt.Errorf("--prune: %w", kvclient.Explain(jetstream.ErrInvalidKey, args[0], prune))
-			}
-			file, err := input.read(ctx, args[1])
-			if err != nil {
-				return err
-			}
-			entries, err := r.Entries(ctx, args[0], ">", true)
-			if err != nil {
-				return err
-			}
-			if err := file.CheckParents(kvclient.Values(entries)); err != nil {
-				return input.refused(err)
-			}
-			if prune != "" {
-				if err := r.RequireAll(ctx, args[0], prune, "--prune"); err != nil {
-					return err
-				}
-			}
-			for _, key := range file.Skipped { // It is in the file, so it must not be pruned.
-				delete(entries, key)
-			}
-			changes, leased := kvclient.PlanImport(entries, file.Keys, prune)
-			if problems, err := r.ExceededLimits(ctx, args[0], changes); err != nil {
-				return err
-			} else if len(problems) > 0 {
-				return &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the import exceeds a size limit"), Hints: append(firstLines(problems), "nothing was changed")}
-			}
-			if len(leased) > 0 {
-				note("--prune keeps the keys of leases, sessions and locks: " + strings.Join(firstLines(leased), ", "))
-			}
-			untouched := kvclient.Values(entries)
-			for _, change := range changes {
-				delete(untouched, change.Key)
-			}
-			if stale := file.StaleElements(untouched); len(stale) > 0 {
-				note("warning: the bucket keeps list elements that the file lacks; delete them with --prune: " + strings.Join(firstLines(stale), ", "))
-			}
-			for _, renaming := range file.Renamed {
-				if text := fmt.Sprintf("renamed %q to %s", renaming.From, renaming.To); r.out.Structured() {
-					note(text)
-				} else {
-					r.out.Printf("%s\n", text)
-				}
-			}
-			if !r.out.Structured() {
-				showPlan(r, changes, len(file.Keys))
-			}
-			if dry || len(changes) == 0 {
-				return reportImport(r, args[0], changes, nil)
-			}
-			if err := r.confirm(ctx, force, fmt.Sprintf("Change %s of bucket %s?", cli.Plural(len(changes), "key"), args[0]), "Skipping import"); err != nil {
-				return err
-			}
-			results, err := r.Apply(ctx, args[0], changes)
-			return errors.Join(err, reportImport(r, args[0], changes, results))
-		}),
+		RunE: k.run(o.run),
 	}
-	input.add(cmd)
+	o.input.add(cmd)
 	f := cmd.Flags()
-	f.BoolVarP(&force, "force", "f", false, "act without confirmation")
-	f.BoolVar(&dry, "dry-run", false, "preview the changes without making them")
-	f.StringVar(&prune, "prune", "", "delete keys that match `KEY` and are not in the file")
+	f.BoolVarP(&o.force, "force", "f", false, "act without confirmation")
+	f.BoolVar(&o.dry, "dry-run", false, "preview the changes without making them")
+	f.StringVar(&o.prune, "prune", "", "delete keys that match `KEY` and are not in the file")
 	return cmd
+}
+
+func (o *importOptions) run(ctx context.Context, r *clientRun, args []string) error {
+	bucket := args[0]
+	if o.prune != "" && !kv.ValidPattern(o.prune) {
+		return fmt.Errorf("--prune: %w", kvclient.Explain(jetstream.ErrInvalidKey, bucket, o.prune))
+	}
+	file, err := o.input.read(ctx, args[1])
+	if err != nil {
+		return err
+	}
+	plan, err := o.plan(ctx, r, bucket, file)
+	if err != nil {
+		return err
+	}
+	for _, renaming := range file.Renamed {
+		if text := fmt.Sprintf("renamed %q to %s", renaming.From, renaming.To); r.out.Structured() {
+			note(text)
+		} else {
+			r.out.Printf("%s\n", text)
+		}
+	}
+	if !r.out.Structured() {
+		showPlan(r, plan.Changes, len(file.Keys))
+	}
+	if err = o.apply(ctx, r, bucket, plan); errors.Is(err, kvclient.ErrNotAtomic) {
+		err = o.apply(ctx, r, bucket, plan) // It warns and asks again.
+	}
+	return err
+}
+
+func (o *importOptions) plan(ctx context.Context, r *clientRun, bucket string, file *keyfile.File) (*kvclient.Import, error) {
+	scope := keyfile.Join(o.input.Prefix, ">")
+	entries, err := r.Entries(ctx, bucket, scope, true)
+	if err != nil {
+		return nil, err
+	}
+	prune, err := filterBelow(o.input.Prefix, o.prune)
+	if err != nil {
+		note("warning: nothing is pruned, because " + err.Error())
+	} else if prune != "" {
+		if err := r.RequireAll(ctx, bucket, prune, "--prune"); err != nil {
+			return nil, err
+		}
+	}
+	for _, key := range file.Skipped { // It is in the file, so it must not be pruned.
+		delete(entries, keyfile.Join(o.input.Prefix, key))
+	}
+	plan, err := r.NewImport(ctx, bucket, scope, entries, file.Keys, prune)
+	if err != nil {
+		return nil, err
+	}
+	existing, leftover := kvclient.Values(entries), kvclient.Values(entries)
+	for _, change := range plan.Changes {
+		delete(leftover, change.Key)
+	}
+	maps.DeleteFunc(leftover, func(key string, _ []byte) bool { return file.Keys[key] != nil })
+	shape := keyfile.Join(o.input.Prefix, keyfile.ShapeKey)
+	if o.input.Nested {
+		existing = leftover // A value may become a mapping if its key is pruned.
+	} else if existing[shape] != nil && file.Keys[shape] == nil {
+		note("warning: " + shape + " describes an earlier file; to update it for export --nested, pass --nested")
+	}
+	if err := file.CheckParents(existing); err != nil {
+		return nil, o.input.refused(err)
+	}
+	if problems := plan.ExceededLimits(); len(problems) > 0 {
+		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the import exceeds a size limit"),
+			Hints: append(firstLines(problems), "nothing was changed")}
+	}
+	noteKeys("--prune keeps the keys of leases, sessions and locks", plan.Leased)
+	if o.input.Nested {
+		noteKeys("warning: an export also has these keys, which the file lacks; delete them with --prune", slices.Sorted(maps.Keys(leftover)))
+	} else {
+		noteKeys("warning: the bucket keeps list elements that the file lacks; delete them with --prune", file.StaleElements(leftover))
+	}
+	return plan, nil
+}
+
+func (o *importOptions) apply(ctx context.Context, r *clientRun, bucket string, plan *kvclient.Import) error {
+	if plan.NotAtomic != "" {
+		if err := r.out.Flush(); err != nil { // The warning must not scroll away above a long preview.
+			return err
+		}
+		note("warning: this import is not atomic, so readers may see a part of it: " + plan.NotAtomic)
+	}
+	if o.dry || len(plan.Changes) == 0 {
+		return reportImport(r, bucket, plan.Changes, nil)
+	}
+	question := fmt.Sprintf("Change %s of bucket %s?", cli.Plural(len(plan.Changes), "key"), bucket)
+	if err := r.confirm(ctx, o.force, question, "Skipping import"); err != nil {
+		return err
+	}
+	results, err := plan.Apply(ctx)
+	if results == nil {
+		return err
+	}
+	return cmp.Or(err, reportImport(r, bucket, plan.Changes, results))
 }
 
 func showPlan(r *clientRun, changes []kvclient.Change, wanted int) {
@@ -163,7 +215,7 @@ func preview(value []byte) string {
 // reportImport reports the outcome of an import, or only its plan if results is nil.
 func reportImport(r *clientRun, bucket string, changes []kvclient.Change, results []kvclient.ChangeResult) error {
 	records := make([]changeRecord, len(changes))
-	var failed []string
+	var failed, unknown []string
 	var first error
 	for i, c := range changes {
 		records[i] = changeRecord{Bucket: bucket, Key: c.Key, Change: c.Kind(), After: newSide(c.After, c.After != nil)}
@@ -175,13 +227,20 @@ func reportImport(r *clientRun, bucket string, changes []kvclient.Change, result
 		}
 		if err := results[i].Err; err != nil {
 			text := err.Error()
-			if natskv.Conflict(err) {
+			if errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
 				text = "changed by another client after the preview"
-			} else if first == nil && !errors.Is(err, kvclient.ErrNotPruned) {
+			} else if natskv.Conflict(err) {
+				text = "a key of the import was changed by another client after the preview"
+			} else if first == nil && !errors.Is(err, kvclient.ErrSkipped) {
 				first = kvclient.Explain(err, bucket, c.Key)
 			}
 			records[i].Error = &text
-			failed = append(failed, c.Key+": "+text)
+			if results[i].Unknown() {
+				text = "outcome unknown: " + text
+				unknown = append(unknown, c.Key+": "+text)
+			} else {
+				failed = append(failed, c.Key+": "+text)
+			}
 		} else if results[i].Revision > 0 {
 			records[i].Revision = &results[i].Revision
 		}
@@ -191,13 +250,20 @@ func reportImport(r *clientRun, bucket string, changes []kvclient.Change, result
 			return err
 		}
 	}
-	if len(failed) == 0 {
+	if len(failed)+len(unknown) == 0 {
 		return nil
 	}
 	code := cli.ExitConflict
 	if first != nil {
 		code = cli.ExitCode(first)
 	}
-	return &cli.Error{Code: code, Err: fmt.Errorf("%d of %s not changed", len(failed), cli.Plural(len(changes), "key")),
-		Hints: append(firstLines(failed), "run the import again to see the remaining changes")}
+	var counts []string
+	if len(unknown) > 0 {
+		code, counts = cli.ExitUnavailable, []string{"the outcome is unknown for " + cli.Plural(len(unknown), "key")}
+	}
+	if len(failed) > 0 {
+		counts = append(counts, fmt.Sprintf("%d of %s not changed", len(failed), cli.Plural(len(changes), "key")))
+	}
+	return &cli.Error{Code: code, Err: errors.New(strings.Join(counts, "; ")),
+		Hints: append(firstLines(append(unknown, failed...)), "run the import again to see the remaining changes")}
 }

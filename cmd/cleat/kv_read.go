@@ -114,8 +114,7 @@ func (k *kvCommand) watchCommand() *cobra.Command {
 	var history, updates bool
 	var deletes bool
 	var revision uint64
-	var command string
-	var retry bool
+	var command hook
 	var debounce time.Duration
 	cmd := &cobra.Command{
 		Use:   "watch <bucket> [key]",
@@ -133,9 +132,9 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 			if len(args) > 1 {
 				key = args[1]
 			}
-			if command != "" {
+			if command.line != "" {
 				return execOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: key, Debounce: debounce,
-					SkipInitial: updates, SkipDeletes: !deletes, Notify: note}, hook{command, retry})
+					SkipInitial: updates, SkipDeletes: !deletes, Notify: note}, command)
 			}
 			return r.watch(ctx, args[0], key, kvclient.WatchOptions{History: history, UpdatesOnly: updates, SkipDeletes: !deletes, From: revision})
 		}),
@@ -144,19 +143,17 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 	cli.Negatable(cmd.Flags(), &deletes, "deletes", true, "include deletes")
 	cmd.Flags().BoolVar(&updates, "updates", false, "only show values written from now on")
 	cmd.Flags().Uint64Var(&revision, "revision", 0, "start from this `REVISION`")
-	cmd.Flags().StringVar(&command, "exec", "", "run this shell `COMMAND` after changes, instead of showing them")
-	cmd.Flags().BoolVar(&retry, "retry", false, "with --exec, retry a failed run with backoff")
+	command.addFlags(cmd, "run this shell `COMMAND` after changes, instead of showing them")
+	cmd.Flags().BoolVar(&command.retry, "retry", false, "with --exec, retry a failed run with backoff")
 	addDebounceFlag(cmd, &debounce, "--exec")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch execs := cmd.Flags().Changed("exec"); {
-		case retry && !execs:
+		case command.retry && !execs:
 			return cli.Usagef("--retry requires --exec")
-		case execs && strings.TrimSpace(command) == "":
-			return cli.Usagef("--exec needs a command")
 		case execs && (history || revision > 0 || k.format != cli.Table):
 			return cli.Usagef("--exec does not show entries, so it cannot be combined with --history, --revision or --output")
 		default:
-			return checkDebounce(cmd, debounce, "--exec", execs)
+			return cmp.Or(command.checkFlags(cmd), checkDebounce(cmd, debounce, "--exec", execs))
 		}
 	}
 	return cmd

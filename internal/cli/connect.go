@@ -65,14 +65,21 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	if err != nil {
 		return nil, err
 	}
-	opts = append(opts, nats.SetCustomDialer(dialer), nats.Name(o.ConnectionName), nats.Timeout(o.Timeout), nats.MaxReconnects(-1),
-		nats.ErrorHandler(s.asyncError),
+	login := &login{options: *o, context: name, url: settings.URL, log: log}
+	opts = append(opts, login.install, nats.SetCustomDialer(dialer), nats.Name(o.ConnectionName), nats.Timeout(o.Timeout), nats.MaxReconnects(-1),
+		nats.ErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
+			s.asyncError(nc, sub, err)
+			login.failed(err)
+		}),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) {
 			if err != nil {
 				fmt.Fprintf(log, "cleat: disconnected: %s, will reconnect\n", message(err))
 			}
 		}),
 		nats.ReconnectHandler(func(nc *nats.Conn) {
+			if login.succeeded() {
+				s.denied.Store(nil) // The refusal explains no later timeout.
+			}
 			fmt.Fprintf(log, "cleat: reconnected to %s\n", StripURLs(nc.ConnectedUrl()))
 		}))
 	s.Conn.Conn, err = nats.Connect(s.URL, opts...)

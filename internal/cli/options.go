@@ -111,6 +111,11 @@ func (o *Options) resolve() (Settings, string, error) {
 	if err := o.applyEnvironment(); err != nil {
 		return Settings{}, "", err
 	}
+	return o.load()
+}
+
+// load reads the context, and applies the flags to it.
+func (o *Options) load() (Settings, string, error) {
 	var s Settings
 	var name string
 	if !o.NoContext {

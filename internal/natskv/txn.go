@@ -35,7 +35,8 @@ type Op struct {
 	Revision *uint64 // the revision that the key must have; 0 means no entry, not even a marker
 	Absent   bool    // the key must have no value: it is new or deleted
 
-	Splittable bool // a value that fits the size limits only without the batch headers is sent in parts
+	NativeCheck bool // fail with ErrNoNativeChecks where the check would need a write to carry it
+	Splittable  bool // a value that fits the size limits only without the batch headers is sent in parts
 }
 
 // Origin returns the bucket that takes b's transactions: b itself, or the start of its chain of mirrors.

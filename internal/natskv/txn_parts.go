@@ -24,6 +24,12 @@ func (e *PartsError) Error() string { return e.Err.Error() }
 
 func (e *PartsError) Unwrap() error { return e.Err }
 
+// RefusedParts reports whether a PartsError means that the server cannot reassemble values.
+func (b *Bucket) RefusedParts(err error) bool {
+	return HasCode(err, api.ErrBatchPartsHeld.ErrCode, api.ErrAtomicSequenceMissing.ErrCode) ||
+		!b.reportsHistory && HasCode(err, api.ErrAtomicIncomplete.ErrCode, api.ErrMessageExceedsMaximum.ErrCode)
+}
+
 // fits reports whether a message is within the size limits of the bucket and of the connection.
 func (b *Bucket) fits(m *nats.Msg) bool {
 	cfg, message := &b.Info.Config, m.Header.Get(api.HeaderMessage)

@@ -3,6 +3,7 @@ package natskv
 import (
 	"context"
 	"slices"
+	"strconv"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -13,8 +14,21 @@ import (
 // marker for the reserved key to carry it.
 const checkSuffix = "._cleat.check"
 
+// ErrNoNativeChecks is the error for Op.NativeCheck on nats-server, and on cleat before cluster format 12.
+var ErrNoNativeChecks = &Kind{ClassUnsupported, "the server cannot check a key without a write"}
+
+// HasBatches reports whether the server knows atomic batches. Before API level 2, nats-server ignores their headers and
+// stores each message by itself.
+func (b *Bucket) HasBatches() bool {
+	level, _ := strconv.Atoi(b.Info.Config.Metadata["_nats.level"])
+	return b.reportsHistory || b.Info.Config.AllowAtomicPublish || level >= 2
+}
+
 // commitStandard is Commit for nats-server, and for cleat before cluster format 12.
 func (b *Bucket) commitStandard(ctx context.Context, ops []Op) (revision uint64, err error) {
+	if slices.ContainsFunc(ops, func(op Op) bool { return op.NativeCheck }) {
+		return 0, ErrNoNativeChecks
+	}
 	if !b.Info.Config.AllowAtomicPublish {
 		if err := b.allowAtomic(ctx); err != nil {
 			return 0, err

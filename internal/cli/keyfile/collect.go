@@ -95,7 +95,7 @@ const flattenAdvice = "pass --flatten to store the parts of nested values as dot
 func (f *File) nested(line int, key string) {
 	switch {
 	case f.o.Flatten:
-	case f.o.FlattenNew && (f.Format == YAML || f.Format == TOML):
+	case f.o.FlattenNew && f.Format.Nests():
 		f.doc().parents = append(f.doc().parents, entry{line: line, key: key})
 	case !slices.ContainsFunc(f.doc().problems, func(p Problem) bool { return p.Advice == flattenAdvice }):
 		f.ambiguous(line, flattenAdvice, "the value of %s is a mapping or a list", key)
@@ -143,7 +143,7 @@ func (f *File) collect() error {
 		return refusal
 	}
 	for _, key := range slices.Sorted(maps.Keys(f.Keys)) {
-		if from := m.origins[key].key; from != key {
+		if from := m.origins[key].key; Join(f.o.Prefix, from) != key {
 			f.Renamed = append(f.Renamed, Renaming{from, key})
 		}
 	}

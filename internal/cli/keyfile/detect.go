@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -72,7 +73,14 @@ func detect(raw string, named Format, o Options) (*File, error) {
 	docs, err := parseTree(text, isJSON)
 	var f *File
 	if err == nil {
-		f, err = readTree(text, docs, formatOfTree(docs, isJSON), o)
+		format := YAML
+		if isJSON {
+			format = JSON
+		}
+		if !o.Nested { // A nested export must return the file itself, even if it is a manifest.
+			format = cmp.Or(formatOfTool(docs, isJSON), format)
+		}
+		f, err = readTree(text, docs, format, o)
 	}
 	switch notFlat := err != nil || len(f.parents) > 0; {
 	case notFlat && named == "" && assignment.MatchString(first):
@@ -140,10 +148,9 @@ var yamlKey = regexp.MustCompile(`^(\? |([\w/=.-]+|'[^']*'):(\s|$)|"[^"]*":$|"[^
 
 func isYAMLKey(line string) bool { return yamlKey.MatchString(line) }
 
-// formatOfTree detects whether parsed documents are a Consul or etcd export, a Kubernetes ConfigMap, or plain JSON or
-// YAML. A file from `cleat kv export` always counts as plain, because it has no lists and no nested mappings other than
-// binary values.
-func formatOfTree(docs []*yaml.Node, isJSON bool) Format {
+// formatOfTool detects a Consul or etcd export or a Kubernetes ConfigMap, and otherwise returns "". A flat export never
+// matches, because it has no lists and no nested mappings other than binary values.
+func formatOfTool(docs []*yaml.Node, isJSON bool) Format {
 	root := docs[0]
 	nested := func(n *yaml.Node, name string) bool {
 		n = field(n, name)
@@ -160,15 +167,16 @@ func formatOfTree(docs []*yaml.Node, isJSON bool) Format {
 		return Etcd
 	case slices.ContainsFunc(docs, isManifest):
 		return ConfigMap
-	case isJSON:
-		return JSON
 	}
-	return YAML
+	return ""
 }
 
 // parseAssignments reads KEY=VALUE lines, which may be .env, TOML or Java properties. These formats treat quotes,
 // comments and backslashes differently, so a file is rejected if its meaning depends on which format is assumed.
 func parseAssignments(text string, o Options) (*File, error) {
+	if o.Nested && isTOML(text) {
+		return parse(text, TOML, o)
+	}
 	trial := Options{Lenient: true, Flatten: true, InvalidKeys: Rename} // Ignore all problems except syntax errors.
 	env, envErr := parse(text, Env, trial)
 	if envErr == nil && !slices.ContainsFunc(slices.Collect(maps.Keys(env.Keys)), func(k string) bool { return !envName.MatchString(k) }) {

@@ -32,6 +32,7 @@ const (
 	Env        Format = "env"
 	Properties Format = "properties"
 	CSV        Format = "csv"
+	INI        Format = "ini"
 	Consul     Format = "consul"    // the output of `consul kv export`
 	Etcd       Format = "etcd"      // the output of `etcdctl get -w json`
 	ConfigMap  Format = "configmap" // Kubernetes ConfigMaps, in YAML or JSON
@@ -39,7 +40,7 @@ const (
 
 // Formats lists the names of the formats.
 func Formats() []string {
-	return append(WritableFormats(), string(Consul), string(Etcd), string(ConfigMap))
+	return append(WritableFormats(), string(INI), string(Consul), string(Etcd), string(ConfigMap))
 }
 
 // WritableFormats lists the names of the formats that Marshal writes.
@@ -74,8 +75,11 @@ type Options struct {
 	Format  Format // overrides detection
 	Flatten bool   // turn nested mappings and lists into dotted keys
 
-	// FlattenNew flattens YAML and TOML without Flatten. The caller must then call File.CheckParents.
+	// FlattenNew flattens YAML, JSON and TOML without Flatten. The caller must then call File.CheckParents.
 	FlattenNew bool
+
+	Prefix string // is added to every key, with a dot
+	Nested bool   // also store the structure of the document in ShapeKey, for Nesting
 
 	InvalidKeys   KeyPolicy
 	SlashesToDots bool
@@ -96,6 +100,7 @@ type File struct {
 	Skipped []string // invalid keys
 
 	o       Options
+	root    *node       // with Options.Nested
 	parents []entry     // the mappings and lists that FlattenNew has flattened
 	lists   []string    // the keys of the flattened lists, as they are written in the file
 	source  []string    // the lines of a YAML file
@@ -136,8 +141,14 @@ func Read(data []byte, o Options) (*File, error) {
 		read = detect
 	}
 	f, err := read(text, format, o)
+	if err != nil && o.Format == "" {
+		f, err = detectINI(text, o, err)
+	}
 	if err != nil {
 		return nil, explainPaste(unixLines.Replace(text), err)
+	}
+	if o.Nested && !f.Format.Nests() {
+		return nil, fmt.Errorf("--nested needs YAML, JSON or TOML, but the file is read as %s", f.Format)
 	}
 	return f, nil
 }
@@ -158,7 +169,10 @@ func explainPaste(text string, err error) error {
 	return err
 }
 
-var errEmpty = errors.New("the file is empty; to import no keys, write {}")
+var (
+	errEmpty  = errors.New("the file is empty; to import no keys, write {}")
+	errNoKeys = errors.New("the file has no keys")
+)
 
 func newFile(format Format, o Options) *File {
 	return &File{Format: format, Keys: Keys{}, o: o, docs: []*document{{line: 1}}}
@@ -178,6 +192,8 @@ func parse(text string, format Format, o Options) (*File, error) {
 		err = f.readEnv(text)
 	case Properties:
 		err = f.readProperties(text)
+	case INI:
+		f.readINI(text)
 	case CSV:
 		err = f.readCSV(text)
 	default:
@@ -191,7 +207,7 @@ func parse(text string, format Format, o Options) (*File, error) {
 		err = f.collect()
 	}
 	if err == nil && len(f.Keys) == 0 && exportFormat(text) != format { // The export of an empty bucket is valid.
-		err = errors.New("the file has no keys")
+		err = errNoKeys
 	}
 	return f, err
 }

@@ -39,6 +39,9 @@ func readTree(text string, docs []*yaml.Node, format Format, o Options) (*File, 
 }
 
 func (f *File) readMappings(docs []*yaml.Node) error {
+	if f.o.Nested {
+		return f.readNested(docs)
+	}
 	f.docs = nil
 	for _, root := range docs {
 		if root.Kind != yaml.MappingNode {
@@ -71,9 +74,9 @@ func (f *File) visit(n *yaml.Node, depth int) error {
 
 // pair is one entry of a mapping.
 type pair struct {
-	line  int
-	name  string
-	value *yaml.Node
+	line       int
+	name       string
+	key, value *yaml.Node
 }
 
 // pairs lists the entries of a mapping with its merge keys (<<) applied: the mapping's own entries take precedence,
@@ -101,9 +104,9 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 			if old := all[first]; value.Kind != yaml.ScalarNode || old.value.Kind != yaml.ScalarNode || old.value.Value != value.Value {
 				f.duplicate(line, name.Value, old.line)
 			}
-			all[first] = pair{line, name.Value, value}
+			all[first] = pair{line, name.Value, name, value}
 		default:
-			all, seen[name.Value] = append(all, pair{line, name.Value, value}), len(all)
+			all, seen[name.Value] = append(all, pair{line, name.Value, name, value}), len(all)
 		}
 	}
 	for _, merge := range merges {

@@ -41,9 +41,9 @@ func (f *File) storedKey(e entry) (key string, ok bool) {
 	}
 	switch {
 	case e.nonstandard || kv.ValidKey(key):
-		return key, true
+		return Join(f.o.Prefix, key), true
 	case f.o.InvalidKeys == Rename:
-		return rename(key), true
+		return Join(f.o.Prefix, rename(key)), true
 	case f.o.InvalidKeys == Skip:
 		f.Skipped = append(f.Skipped, e.key)
 	default:

@@ -32,6 +32,9 @@ func (f *File) readTOML(text string) error {
 	r := tomlReader{File: f, lines: lineCounter{text: text}, arrays: map[string]int{}}
 	var p unstable.Parser
 	p.Reset([]byte(text))
+	if f.o.Nested {
+		return r.readNested(&p)
+	}
 	for prefix := ""; p.NextExpression(); {
 		if e := p.Expression(); e.Kind == unstable.KeyValue {
 			r.keyValue(prefix, e)

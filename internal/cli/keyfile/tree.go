@@ -109,8 +109,10 @@ func jsonNode(d *json.Decoder, lines *lineCounter) (*yaml.Node, error) {
 			n.Content = append(n.Content, child)
 		}
 		_, err = d.Token() // The closing bracket.
-	default:
-		n.Value = fmt.Sprint(t)
+	case bool:
+		n.Tag, n.Value = "!!bool", fmt.Sprint(t)
+	case json.Number:
+		n.Tag, n.Value = "!!float", t.String()
 	}
 	return n, err
 }

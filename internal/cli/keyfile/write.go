@@ -105,6 +105,10 @@ func writeYAML(b *bytes.Buffer, names []string, keys Keys) error {
 	if len(keys) == 0 {
 		doc.Style = yaml.FlowStyle // {}
 	}
+	return encodeYAML(b, doc)
+}
+
+func encodeYAML(b *bytes.Buffer, doc *yaml.Node) error {
 	enc := yaml.NewEncoder(b)
 	enc.SetIndent(2)
 	return errors.Join(enc.Encode(doc), enc.Close())

@@ -70,12 +70,15 @@ func propertiesStatement(key, value string) string {
 }
 
 // tomlStatement quotes the whole key, because TOML's dotted keys cannot give both a and a.b a value.
-func tomlStatement(key, value string) string {
+func tomlStatement(key, value string) string { return Quote(key) + " = " + Quote(value) }
+
+// Quote returns a JSON string, which is also a TOML string.
+func Quote(value string) string {
 	var b strings.Builder
-	enc := json.NewEncoder(&b) // A JSON string is a TOML string.
+	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
 	_ = enc.Encode(value) // A string always encodes.
-	return `"` + key + `" = ` + strings.TrimSuffix(b.String(), "\n")
+	return strings.TrimSuffix(b.String(), "\n")
 }
 
 func writeCSV(b *bytes.Buffer, names []string, keys Keys) error {

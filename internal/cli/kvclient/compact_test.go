@@ -58,12 +58,13 @@ func TestPlansSurviveACompaction(t *testing.T) {
 	b.check(err)
 	entries, err := b.Entries(b.ctx, "B", ">", true)
 	b.check(err)
-	changes, _ := PlanImport(entries, keyfile.Keys{"imported": []byte("good")}, "")
+	imported, err := b.NewImport(b.ctx, "B", ">", entries, keyfile.Keys{"imported": []byte("good")}, "")
+	b.check(err)
 
 	b.check(b.store.PurgeDeletes(b.ctx, jetstream.DeleteMarkersOlderThan(-1)))
 	_, err = past.Roll(b.ctx, plan)
 	b.check(err)
-	_, err = b.Apply(b.ctx, "B", changes)
+	_, err = imported.Apply(b.ctx)
 	b.check(err)
 	if got := b.current(); got["rolled"] != "good" || got["imported"] != "good" {
 		t.Errorf("the bucket has %v", got)

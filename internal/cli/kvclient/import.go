@@ -6,12 +6,10 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -65,6 +63,14 @@ func (c *Change) Exists() bool {
 	return c.Before != nil && c.Before.Operation() == jetstream.KeyValuePut
 }
 
+// revision returns that of the key's latest entry, or 0.
+func (c *Change) revision() uint64 {
+	if c.Before == nil {
+		return 0
+	}
+	return c.Before.Revision()
+}
+
 // Kind returns create, update or delete.
 func (c *Change) Kind() string {
 	switch {
@@ -109,51 +115,29 @@ func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys,
 type ChangeResult struct {
 	Revision uint64
 	Err      error
+
+	definite bool // the write was not stored, whatever the class of Err
 }
 
-// Apply writes the puts, and then the deletes. If a put fails, it deletes nothing, because an old key may still be needed.
-// Errors of individual keys are in the results.
-func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]ChangeResult, error) {
-	b, err := c.Writable(ctx, bucket)
-	if err != nil {
-		return nil, Explain(err, bucket, "")
+// Unknown reports whether the write got no answer, so that it may have been stored.
+func (r ChangeResult) Unknown() bool { return r.Err != nil && !natskv.Rejected(r.Err) && !r.definite }
+
+// Below returns the filter for the keys that match pattern and are below prefix, or "" if there can be none.
+func Below(prefix, pattern string) string {
+	if prefix == "" {
+		return pattern
 	}
-	results := make([]ChangeResult, len(changes))
-	slots := make(chan struct{}, writersMax)
-	for _, deletes := range []bool{false, true} {
-		failed := slices.ContainsFunc(results, func(r ChangeResult) bool { return r.Err != nil })
-		var writers sync.WaitGroup
-		for i := range changes {
-			switch {
-			case deletes != (changes[i].After == nil):
-			case failed:
-				results[i].Err = ErrNotPruned
-			default:
-				slots <- struct{}{}
-				writers.Go(func() {
-					results[i].Revision, results[i].Err = b.apply(ctx, &changes[i])
-					<-slots
-				})
-			}
+	for token := range strings.SplitSeq(prefix, ".") {
+		if pattern == ">" {
+			break
 		}
-		writers.Wait()
-	}
-	var puts []overwrite
-	for i, change := range changes {
-		if results[i].Err != nil || change.After == nil {
-			continue
+		first, rest, more := strings.Cut(pattern, ".")
+		if !more || first != token && first != "*" {
+			return ""
 		}
-		prior := natskv.Entry{Key: change.Key}
-		if e, ok := change.Before.(*Entry); ok {
-			prior = e.entry
-		}
-		puts = append(puts, overwrite{prior, c.header()})
+		pattern = rest
 	}
-	c.warnOfLifetimes(ctx, b.bucket, puts)
-	if i := slices.IndexFunc(results, func(r ChangeResult) bool { return natskv.Unanswered(r.Err) }); i >= 0 {
-		results[i].Err = c.ExplainWrite(ctx, results[i].Err, bucket, changes[i].Key)
-	}
-	return results, nil
+	return prefix + "." + pattern
 }
 
 // SortedKeys lists the keys that match pattern, sorted by their dot-separated tokens.
@@ -168,23 +152,4 @@ func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]strin
 	dots := strings.NewReplacer(".", "\x00")
 	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(dots.Replace(a), dots.Replace(b)) })
 	return keys, err
-}
-
-// apply puts or deletes one key with compare-and-swap, so it fails if the key was modified after the change was planned.
-func (w *Writer) apply(ctx context.Context, change *Change) (uint64, error) {
-	var revision uint64
-	if change.Before != nil {
-		revision = change.Before.Revision()
-	}
-	// The key is not validated, because other clients may have written keys that nats.go rejects.
-	if change.After == nil {
-		_, err := w.send(ctx, natskv.Entry{Key: change.Key, Operation: kv.Delete}, &revision)
-		return mismatch(0, err)
-	}
-	e := natskv.Entry{Key: change.Key, Value: change.After}
-	written, err := w.send(ctx, e, &revision)
-	if natskv.Conflict(err) && revision != 0 && !change.Exists() { // The marker may have been compacted.
-		written, err = w.send(ctx, e, new(uint64))
-	}
-	return mismatch(written, err)
 }

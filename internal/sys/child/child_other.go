@@ -22,3 +22,5 @@ func Terminate(p *os.Process) error { return p.Kill() }
 
 // Shell returns a command that runs a command line in the system's shell.
 func Shell(line string) *exec.Cmd { return exec.Command("cmd", "/C", line) }
+
+func stopGroup(p *os.Process, _ bool) { _ = p.Kill() }

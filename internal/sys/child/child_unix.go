@@ -32,3 +32,12 @@ func Terminate(p *os.Process) error { return p.Signal(syscall.SIGTERM) }
 
 // Shell returns a command that runs a command line in the system's shell.
 func Shell(line string) *exec.Cmd { return exec.Command("/bin/sh", "-c", line) }
+
+// stopGroup signals the process group of a detached command. It ignores errors, because the group may be gone.
+func stopGroup(p *os.Process, kill bool) {
+	sig := syscall.SIGTERM
+	if kill {
+		sig = syscall.SIGKILL
+	}
+	_ = syscall.Kill(-p.Pid, sig)
+}

@@ -1,6 +1,6 @@
 //go:build linux || darwin
 
-package keyfile
+package export
 
 import (
 	"fmt"
@@ -33,4 +33,22 @@ func copyAccess(f *os.File, path string, info os.FileInfo) error {
 		return fmt.Errorf("%s loses its %s, which this user may not set", path, strings.Join(lost, " and "))
 	}
 	return nil
+}
+
+// shapedAttribute marks a file that was written from a shape, so that a restarted watch notices that the shape has
+// vanished. A comment could not serve, because JSON has none.
+const shapedAttribute = "user.cleat.shaped"
+
+// markShaped ignores errors, because some file systems have no extended attributes.
+func markShaped(path string, shaped bool) {
+	if shaped {
+		_ = unix.Setxattr(path, shapedAttribute, []byte("1"), 0)
+	} else {
+		_ = unix.Removexattr(path, shapedAttribute)
+	}
+}
+
+func isMarkedShaped(path string) bool {
+	_, err := unix.Getxattr(path, shapedAttribute, nil)
+	return err == nil
 }

@@ -1,6 +1,6 @@
 //go:build linux || darwin
 
-package keyfile
+package export
 
 import (
 	"errors"
@@ -23,7 +23,7 @@ func TestReplaceKeepsGroup(t *testing.T) {
 	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Chown(path, -1, groups[0]), os.Chmod(path, 0o640)); err != nil {
 		t.Skip("cannot change the group: ", err)
 	}
-	if changed, err := Replace(path, []byte("{}"), func(err error) { t.Error(err) }); !changed || err != nil {
+	if changed, err := (File{Path: path, Warn: func(err error) { t.Error(err) }}).Replace(&Content{Data: []byte("{}")}); !changed || err != nil {
 		t.Fatal(changed, err)
 	}
 	info, err := os.Stat(path)

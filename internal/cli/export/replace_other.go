@@ -1,8 +1,12 @@
 //go:build !linux && !darwin
 
-package keyfile
+package export
 
 import "os"
 
 // copyAccess does nothing: the new file inherits its access rights from the directory.
 func copyAccess(*os.File, string, os.FileInfo) error { return nil }
+
+func markShaped(string, bool) {}
+
+func isMarkedShaped(string) bool { return false }

@@ -1,0 +1,178 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"path/filepath"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/export"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/child"
+)
+
+// exportRun is one run of kv export.
+type exportRun struct {
+	*exportOptions
+	*clientRun
+	bucket string
+}
+
+func (e exportRun) run(ctx context.Context) error {
+	filter, err := e.readFilter(ctx)
+	if err != nil {
+		return err
+	}
+	e.warnOfHiddenKeys(ctx, e.bucket, filter)
+	if e.file != "" && e.renderer.Flat() && (export.File{Path: e.file}).IsNested(e.renderer.Format) {
+		note("warning: " + e.file + " is nested, but this export is flat, so its application may not read it; pass --nested")
+	}
+	if !e.watch {
+		return e.once(ctx, filter)
+	}
+	return e.exec.during(ctx, func(ctx context.Context, trigger func(...string)) error { return e.keep(ctx, filter, trigger) })
+}
+
+// readFilter returns the filter to read. It is wider than the export's if that excludes the shape, because both must come
+// from one moment. A whole bucket is read for this only if it has a shape.
+func (e exportRun) readFilter(ctx context.Context) (string, error) {
+	r := &e.renderer
+	if !r.Nested || subject.Match(r.Filter, keyfile.Join(r.Prefix, keyfile.ShapeKey)) {
+		return r.Filter, nil
+	}
+	if r.Prefix == "" {
+		e.Tolerate(keyfile.ShapeKey)
+		shapes, _, err := entriesAt(ctx, e.clientRun, e.bucket, keyfile.ShapeKey, &e.at)
+		if natskv.Denied(err) {
+			return r.Filter, nil
+		} else if err != nil || len(shapes) == 0 {
+			return r.Filter, err
+		}
+	}
+	return keyfile.Join(r.Prefix, ">"), nil
+}
+
+// once exports the keys. If the format cannot hold some, it writes the others and then returns an error.
+func (e exportRun) once(ctx context.Context, filter string) error {
+	entries, _, err := entriesAt(ctx, e.clientRun, e.bucket, filter, &e.at)
+	if err != nil {
+		return err
+	}
+	content, err := e.renderer.Render(kvclient.Values(entries))
+	if err != nil {
+		return e.kept(err)
+	}
+	if len(entries) == 0 && filter != ">" {
+		note(fmt.Sprintf("warning: the export is empty, because no key of %s matches %s", e.bucket, filter))
+	}
+	if e.renderer.Flat() {
+		noteKeys("warning: an import makes these keys permanent, because an export has no leases or TTLs", kvclient.Temporary(entries))
+	}
+	var revision uint64
+	for _, entry := range entries { // order: a maximum
+		revision = max(revision, entry.Revision())
+	}
+	if e.file == "" {
+		e.out.Raw = e.out.Raw || !e.style.Terminal // A redirected file must be exact.
+		_, err = e.out.Write(content.Data)
+	} else if _, err = e.destination(ctx, revision).Replace(content); errors.Is(err, export.ErrCheck) {
+		err = e.kept(err)
+	}
+	if err != nil {
+		return err
+	}
+	if e.report(content); len(content.Omitted) > 0 {
+		return &cli.Error{Code: cli.ExitGeneral,
+			Err:   fmt.Errorf("the export omits %s whose name or value %s cannot represent", cli.Plural(len(content.Omitted), "key"), e.renderer.Format),
+			Hints: append(firstLines(content.Omitted), "YAML and JSON hold any value, and a backup includes every key: cleat backup --help")}
+	}
+	return nil
+}
+
+// keep rewrites the file whenever the keys change, and calls replaced each time. The first good export always counts,
+// because an earlier process may have ended before it could act on the file.
+func (e exportRun) keep(ctx context.Context, filter string, replaced func(env ...string)) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	watch := &kvclient.Follower{Client: e.Client, Bucket: e.bucket, Filter: filter, Debounce: e.debounce,
+		AcceptHidden: e.renderer.AllowEmpty, Notify: note}
+	keeper := export.Keeper{Renderer: &e.renderer, File: export.File{Path: e.file}}
+	started, stale := false, false
+	return watch.OnState(ctx, func(s *kvclient.State) error {
+		changed := false
+		content, err := keeper.Render(s)
+		if err == nil {
+			changed, err = e.destination(ctx, s.Revision).Replace(content)
+			if err != nil && !started && !errors.Is(err, export.ErrCheck) {
+				fail(err) // No change of the keys corrects an unwritable path.
+			}
+		}
+		switch {
+		case err != nil:
+			stale = true
+			return e.kept(err)
+		case changed || !started:
+			e.report(content)
+			noteKeys("warning: the export omits keys whose names or values the file format cannot represent", content.Omitted)
+			replaced(e.env(e.file, s.Revision)...)
+		case stale:
+			note(e.file + " is current again")
+		}
+		started, stale = true, false
+		return nil
+	})
+}
+
+// kept adds to an error that the file was left alone.
+func (e exportRun) kept(err error) error {
+	if e.file == "" {
+		return err
+	}
+	return fmt.Errorf("keeping %s unchanged: %w", e.file, err)
+}
+
+func (e exportRun) env(file string, revision uint64) []string {
+	return []string{"CLEAT_BUCKET=" + e.bucket, fmt.Sprint("CLEAT_REVISION=", revision), "CLEAT_FILE=" + file}
+}
+
+func (e exportRun) destination(ctx context.Context, revision uint64) export.File {
+	f := export.File{Path: e.file, InPlace: !e.watch, Warn: func(err error) { note("warning: " + err.Error()) }}
+	if e.check == "" {
+		return f
+	}
+	f.Check = func(candidate string) error {
+		candidate, err := filepath.Abs(candidate) // nginx, for one, resolves a relative path elsewhere.
+		if err != nil {
+			return err
+		}
+		ctx, stop := signal.NotifyContext(ctx, child.StopSignals...) // A signal must not leave the candidate behind.
+		defer stop()
+		cmd := child.Shell(e.check)
+		cmd.Stdout, cmd.Stderr, cmd.Env = os.Stderr, os.Stderr, append(cmd.Environ(), e.env(candidate, revision)...)
+		return child.Run(ctx, cmd, e.checkTimeout)
+	}
+	return f
+}
+
+func (e exportRun) report(c *export.Content) {
+	if e.file != "" {
+		fmt.Fprintf(cli.Stderr, "%s of %s written to %s\n", cli.Plural(c.Keys, "key"), e.bucket, e.file)
+	}
+	for _, w := range c.Warnings {
+		noteKeys("warning: "+w.Text, w.Keys)
+	}
+}
+
+// warnOfHiddenKeys warns if the user's grants may hide keys from the result. It ignores errors, because the read itself
+// reports them.
+func (r *clientRun) warnOfHiddenKeys(ctx context.Context, bucket, pattern string) {
+	if all, err := r.ReadsAll(ctx, bucket, pattern); !all && err == nil {
+		note("warning: the result may be incomplete, because the user may not read all keys that match " + pattern + " in bucket " + bucket)
+	}
+}

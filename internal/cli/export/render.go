@@ -1,0 +1,150 @@
+// Package export turns keys into the file that an application reads, and replaces that file only with a good one.
+// A Renderer produces the content, a File checks and installs it, and a Keeper decides whether a watch may replace it.
+package export
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Raw is the format of a file that is the value of one key.
+const Raw keyfile.Format = "raw"
+
+// Renderer produces the content of a file.
+type Renderer struct {
+	Filter     string // names full keys, all of them below Prefix
+	Prefix     string // is stripped from the keys
+	Format     keyfile.Format
+	Template   *Template // replaces Format
+	Nested     bool
+	EnvNames   bool
+	AllowEmpty bool // a missing Raw key is an empty file, and a Keeper holds nothing back
+}
+
+// Content is a rendered file.
+type Content struct {
+	Data     []byte
+	Keys     int
+	Shaped   bool     // a shape gave it its structure
+	Omitted  []string // the quoted keys that a flat format cannot hold
+	Warnings []Warning
+}
+
+// Warning names the keys that the file's reader may misread.
+type Warning struct {
+	Text string
+	Keys []string
+}
+
+func (c *Content) warn(text string, keys []string) {
+	if len(keys) > 0 {
+		c.Warnings = append(c.Warnings, Warning{text, keys})
+	}
+}
+
+// Flat reports whether the file lists keys and values, as a bucket stores them.
+func (r *Renderer) Flat() bool { return !r.Nested && r.Template == nil && r.Format != Raw }
+
+func (r *Renderer) matches(key string) bool { return subject.Match(r.Filter, key) }
+
+// selected returns the keys that belong in the file, without the prefix.
+func (r *Renderer) selected(all keyfile.Keys) keyfile.Keys {
+	keys, dataOnly := keyfile.Keys{}, r.Nested || r.EnvNames || r.Template != nil
+	for key, value := range all { // order: into a map
+		wanted := r.matches(key)
+		if dataOnly && keyfile.IsShapeKey(key) {
+			wanted = r.Nested
+		} else if dataOnly && strings.Contains(key, "._cleat.") { // the state of a lock
+			wanted = false
+		}
+		if wanted {
+			keys[strings.TrimPrefix(key, r.Prefix+".")] = value
+		}
+	}
+	return keys
+}
+
+func (r *Renderer) shaped(keys keyfile.Keys) bool {
+	return r.Nested && slices.ContainsFunc(slices.Collect(maps.Keys(keys)), keyfile.IsShapeKey)
+}
+
+// Render returns the file for a bucket's keys.
+func (r *Renderer) Render(all keyfile.Keys) (*Content, error) { return r.render(r.selected(all)) }
+
+func (r *Renderer) render(keys keyfile.Keys) (c *Content, err error) {
+	c = &Content{Keys: len(keys), Shaped: r.shaped(keys)}
+	switch {
+	case r.Template != nil:
+		c.Data, err = r.Template.execute(keys)
+	case r.Nested:
+		c.Data, err = keyfile.Nesting{Format: r.Format, Prefix: r.Prefix, Selects: r.matches}.Marshal(keys)
+	case r.Format != Raw:
+		err = r.renderFlat(c, keys)
+	case len(keys) == 0 && !r.AllowEmpty:
+		err = &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("key not found: %s", r.Filter)}
+	default:
+		c.Data = keys[strings.TrimPrefix(r.Filter, r.Prefix+".")]
+	}
+	return c, err
+}
+
+var (
+	shellName   = regexp.MustCompile(`^[A-Za-z_]\w*$`)
+	notInName   = regexp.MustCompile(`\W`)
+	placeholder = regexp.MustCompile(`\$\{[^}]+\}`)
+)
+
+// envName turns db.host into DB_HOST.
+func envName(key string) string {
+	name := strings.ToUpper(notInName.ReplaceAllString(key, "_"))
+	if !shellName.MatchString(name) {
+		return "_" + name
+	}
+	return name
+}
+
+func (r *Renderer) renderFlat(c *Content, keys keyfile.Keys) (err error) {
+	written, origins := keyfile.Keys{}, map[string]string{}
+	var nonstandard, rejected, unexpanded []string
+	for _, name := range slices.Sorted(maps.Keys(keys)) {
+		key, value := keyfile.Join(r.Prefix, name), keys[name]
+		if r.EnvNames {
+			name = envName(name)
+		}
+		if other, taken := origins[name]; taken {
+			return fmt.Errorf("keys %s and %s would both become the variable %s: rename one of them", other, key, name)
+		}
+		if origins[name] = key; !r.Format.Holds(name, value) {
+			c.Omitted = append(c.Omitted, strconv.Quote(key))
+			continue
+		}
+		if written[name] = value; !kv.ValidKey(name) {
+			nonstandard = append(nonstandard, strconv.Quote(key))
+		}
+		if r.Format == keyfile.Env && !shellName.MatchString(name) {
+			rejected = append(rejected, key)
+		}
+		if r.Format == keyfile.Env && placeholder.Match(value) {
+			unexpanded = append(unexpanded, key)
+		}
+	}
+	c.warn("most clients reject these keys, so the export marks them as nonstandard", nonstandard)
+	c.warn("a shell rejects these names; convert them with --env-names", rejected)
+	c.warn("these values have a ${...} that is exported as text, so a shell does not expand it", unexpanded)
+	if r.Format == keyfile.Env {
+		c.warn("these values are escaped for a shell, and a dotenv library may keep the backslashes; use another format for it",
+			keyfile.EscapedInEnv(written))
+	}
+	c.Keys = len(written)
+	c.Data, err = keyfile.Marshal(written, r.Format)
+	return err
+}

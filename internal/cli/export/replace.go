@@ -1,0 +1,191 @@
+package export
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
+)
+
+// newFileMode lets only the owner read a new file, because values may be secrets.
+const newFileMode = 0o600
+
+// ErrCheck marks the failure of File.Check.
+var ErrCheck = errors.New("the check failed")
+
+// File is the destination of an export.
+type File struct {
+	Path    string
+	InPlace bool                         // overwrite the file if a rename cannot replace it
+	Check   func(candidate string) error // validates new content in a temporary file; may be nil
+	Warn    func(error)
+}
+
+// renameError means that the file can be written only in place.
+type renameError struct{ error }
+
+// Replace gives the file new content by atomic rename, so that a reader, even after a power failure, sees either the old
+// or the new content. It follows symbolic links, and keeps the file's permissions, owner and group. It reports whether
+// the content was different.
+func (f File) Replace(c *Content) (changed bool, err error) {
+	if old, err := f.read(); err != nil || !bytes.Equal(old, c.Data) {
+		if err = f.rename(c.Data); f.InPlace && errors.As(err, new(renameError)) {
+			err = f.overwrite(c.Data)
+		}
+		if err != nil {
+			return false, err
+		}
+		changed = true
+	}
+	if c.Shaped != isMarkedShaped(f.Path) {
+		markShaped(f.Path, c.Shaped)
+	}
+	return changed, nil
+}
+
+// IsNested reports whether the file exists and has nested values.
+func (f File) IsNested(format keyfile.Format) bool {
+	data, err := f.read()
+	return err == nil && format.Nests() && keyfile.IsNested(data, format)
+}
+
+func (f File) exists() bool {
+	_, err := os.Stat(f.Path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+func (f File) read() ([]byte, error) {
+	path, _, err := f.target()
+	if err != nil {
+		return nil, err
+	}
+	return os.ReadFile(path)
+}
+
+// target follows symbolic links to the regular file that a rename must replace. info is nil if it does not exist yet.
+func (f File) target() (path string, info fs.FileInfo, err error) {
+	const linksMax = 40
+	path = f.Path
+	for range linksMax {
+		dir, name := filepath.Split(path)
+		if resolved, err := filepath.EvalSymlinks(dir); err == nil {
+			dir = resolved
+		}
+		if dir == "/dev/fd" || strings.HasPrefix(dir, "/proc/") && filepath.Base(dir) == "fd" {
+			break // An open descriptor, such as /dev/stdout, would keep the old file.
+		}
+		path = filepath.Join(dir, name)
+		if info, err = os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+			return path, nil, nil
+		} else if err != nil || info.Mode().IsRegular() {
+			return path, info, err
+		}
+		if path, err = os.Readlink(path); err != nil {
+			break
+		}
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(dir, path)
+		}
+	}
+	return "", nil, renameError{fmt.Errorf("cannot replace %s: it is not a regular file", f.Path)}
+}
+
+func (f File) rename(data []byte) error {
+	path, old, err := f.target()
+	if err != nil {
+		return err
+	}
+	candidate, err := f.createCandidate(filepath.Dir(path))
+	if err != nil {
+		return classify(err)
+	}
+	defer discard(candidate)
+	mode := fs.FileMode(newFileMode)
+	if old != nil {
+		mode = old.Mode().Perm()
+		if err := copyAccess(candidate, path, old); err != nil && f.InPlace {
+			return renameError{err}
+		} else if err != nil {
+			f.Warn(err)
+		}
+	}
+	if err := candidate.Chmod(mode); err != nil {
+		return classify(fmt.Errorf("cannot set the mode of %s: %w", path, errors.Unwrap(err)))
+	}
+	if err := f.fill(candidate, data); err != nil {
+		return err
+	}
+	switch err := errors.Unwrap(os.Rename(candidate.Name(), path)); {
+	case errors.Is(err, syscall.EBUSY):
+		return renameError{fmt.Errorf("cannot replace %s: %w; in a container, mount its directory instead", path, err)}
+	case err != nil:
+		return classify(fmt.Errorf("cannot replace %s: %w", path, err))
+	}
+	return nil
+}
+
+// classify marks the errors that rule out a rename. A full or failing disk is not among them, because a write in place
+// would then destroy the old content.
+func classify(err error) error {
+	causes := []error{fs.ErrPermission, errors.ErrUnsupported, syscall.EROFS, syscall.EXDEV, syscall.ENAMETOOLONG}
+	if slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) }) {
+		return renameError{err}
+	}
+	return err
+}
+
+func (f File) overwrite(data []byte) error {
+	if f.Check != nil {
+		candidate, err := f.createCandidate(os.TempDir())
+		if err != nil {
+			return err
+		}
+		defer discard(candidate)
+		if err := f.fill(candidate, data); err != nil {
+			return err
+		}
+	}
+	return os.WriteFile(f.Path, data, newFileMode)
+}
+
+// createCandidate creates a hidden temporary file. It has the file's extension only if a check needs that, because a
+// service may load every *.yml of the directory.
+func (f File) createCandidate(dir string) (*os.File, error) {
+	pattern := "." + filepath.Base(f.Path) + ".*"
+	if f.Check != nil {
+		pattern += filepath.Ext(f.Path)
+	}
+	candidate, err := os.CreateTemp(dir, pattern)
+	if err != nil {
+		return nil, fmt.Errorf("cannot create a file in %s: %w", dir, errors.Unwrap(err))
+	}
+	return candidate, nil
+}
+
+// fill writes, closes and checks a candidate.
+func (f File) fill(candidate *os.File, data []byte) error {
+	_, err := candidate.Write(data)
+	if err = cmp.Or(err, candidate.Sync(), candidate.Close()); err != nil {
+		return fmt.Errorf("cannot write %s: %w", f.Path, cmp.Or(errors.Unwrap(err), err))
+	}
+	if f.Check != nil {
+		if err := f.Check(candidate.Name()); err != nil {
+			return fmt.Errorf("%w: %w", ErrCheck, err)
+		}
+	}
+	return nil
+}
+
+// discard removes a candidate, which may already be closed and renamed.
+func discard(candidate *os.File) {
+	_ = candidate.Close()
+	_ = os.Remove(candidate.Name())
+}
