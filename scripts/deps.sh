@@ -48,18 +48,24 @@ command -v mkfs.btrfs >/dev/null || debian mkfs.btrfs "the chaos suite fullvolum
 command -v mkfs.xfs >/dev/null || debian mkfs.xfs "the chaos suite fullvolume will fail" xfsprogs
 [ -e /usr/include/nats/nats.h ] || debian "the NATS library for C" "its tests will be skipped" libnats-dev gcc libc6-dev
 command -v haproxy >/dev/null || debian HAProxy "make chaos SUITE=failover will fail" haproxy
-# Only promtool is unpacked, because installing the package would start a Prometheus server.
-if ! command -v promtool >/dev/null; then
+# unpack PACKAGE PATH... installs only these programs of a package, because installing it would start its service.
+unpack() {
+  local package=$1 missing=() path download
+  for path in "${@:2}"; do
+    command -v "${path##*/}" >/dev/null || missing+=("$path")
+  done
+  [ ${#missing[@]} -gt 0 ] || return 0
   if [ "${CI:-}" = true ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     apt-get update -qq
     download=$(mktemp -d)
-    (cd "$download" && apt-get download -qq prometheus 2>/dev/null && dpkg-deb -x prometheus_*.deb .)
-    install "$download/usr/bin/promtool" /usr/local/bin/
+    (cd "$download" && apt-get download -qq "$package" 2>/dev/null && dpkg-deb -x ./*.deb . && install "${missing[@]}" /usr/local/bin/)
     rm -rf "$download"
   else
-    echo "deps: promtool is missing: the test of the alert rules will be skipped; on Debian: apt-get install prometheus"
+    echo "deps: $package is missing: the tests that run it will be skipped; on Debian: apt-get install $package"
   fi
-fi
+}
+unpack prometheus usr/bin/prometheus usr/bin/promtool
+unpack nginx usr/sbin/nginx
 # The S3 server of the backup drill. The test looks for it in bin/seaweedfs, and then on the PATH.
 seaweed=(micromamba create --yes --quiet --prefix "$PWD/bin/seaweedfs" --override-channels --channel conda-forge seaweedfs=4.18)
 if [ ! -x bin/seaweedfs/bin/weed ] && ! command -v weed >/dev/null; then

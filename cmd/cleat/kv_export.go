@@ -26,7 +26,7 @@ type exportOptions struct {
 	at             kvclient.Moment
 	check          string
 	checkTimeout   time.Duration
-	watch          bool
+	watching       bool
 	debounce       time.Duration
 	exec           hook
 }
@@ -72,7 +72,7 @@ with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
 	f.StringVar(&o.template, "template", "", "render the keys with the template in `FILE`")
 	f.StringVar(&o.check, "check", "", "keep the old file unless this shell `COMMAND` accepts the new one, named by $CLEAT_FILE")
 	f.Var(cli.NewDuration(&o.checkTimeout, 30*time.Second), "check-timeout", "stop the --check command after this long, which counts as a failure")
-	f.BoolVar(&o.watch, "watch", false, "keep the file current until interrupted")
+	f.BoolVar(&o.watching, "watch", false, "keep the file current until interrupted")
 	f.BoolVar(&o.renderer.AllowEmpty, "allow-empty", false, "replace the file even if its keys or its shape are missing")
 	o.exec.addFlags(cmd, "with --watch, run this shell `COMMAND` after each replacement of the file")
 	addDebounceFlag(cmd, &o.debounce, "--watch")
@@ -82,9 +82,9 @@ with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
 
 func (o *exportOptions) checkFlags(cmd *cobra.Command) error {
 	switch given := cmd.Flags().Changed; {
-	case given("exec") && !o.watch:
+	case given("exec") && !o.watching:
 		return cli.Usagef("--exec requires --watch")
-	case o.watch && o.file == "":
+	case o.watching && o.file == "":
 		return cli.Usagef("--watch requires --file")
 	case given("check") && strings.TrimSpace(o.check) == "":
 		return cli.Usagef("--check needs a command")
@@ -97,7 +97,7 @@ func (o *exportOptions) checkFlags(cmd *cobra.Command) error {
 	case given("template") && o.template == "":
 		return cli.Usagef("--template needs a file")
 	}
-	return cmp.Or(o.exec.checkFlags(cmd), checkDebounce(cmd, o.debounce, "--watch", o.watch))
+	return cmp.Or(o.exec.checkFlags(cmd), checkDebounce(cmd, o.debounce, "--watch", o.watching))
 }
 
 // prepareRenderer sets the filter, and chooses the format from the flags, -o and the file name.

@@ -33,7 +33,7 @@ func (e exportRun) run(ctx context.Context) error {
 	if e.file != "" && e.renderer.Flat() && (export.File{Path: e.file}).IsNested(e.renderer.Format) {
 		note("warning: " + e.file + " is nested, but this export is flat, so its application may not read it; pass --nested")
 	}
-	if !e.watch {
+	if !e.watching {
 		return e.once(ctx, filter)
 	}
 	return e.exec.during(ctx, func(ctx context.Context, trigger func(...string)) error { return e.keep(ctx, filter, trigger) })
@@ -100,9 +100,9 @@ func (e exportRun) once(ctx context.Context, filter string) error {
 func (e exportRun) keep(ctx context.Context, filter string, replaced func(env ...string)) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	watch := &kvclient.Follower{Client: e.Client, Bucket: e.bucket, Filter: filter, Debounce: e.debounce,
-		AcceptHidden: e.renderer.AllowEmpty, Notify: note}
 	keeper := export.Keeper{Renderer: &e.renderer, File: export.File{Path: e.file}}
+	watch := &kvclient.Follower{Client: e.Client, Bucket: e.bucket, Filter: filter, Debounce: e.debounce,
+		AcceptHidden: e.renderer.AllowEmpty, Expected: keeper.ExistingKeys(), Notify: note}
 	started, stale := false, false
 	return watch.OnState(ctx, func(s *kvclient.State) error {
 		changed := false
@@ -142,7 +142,7 @@ func (e exportRun) env(file string, revision uint64) []string {
 }
 
 func (e exportRun) destination(ctx context.Context, revision uint64) export.File {
-	f := export.File{Path: e.file, InPlace: !e.watch, Warn: func(err error) { note("warning: " + err.Error()) }}
+	f := export.File{Path: e.file, InPlace: !e.watching, Warn: func(err error) { note("warning: " + err.Error()) }}
 	if e.check == "" {
 		return f
 	}

@@ -3,6 +3,8 @@ package export
 import (
 	"bytes"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
@@ -45,6 +47,20 @@ func (k *Keeper) Render(s *kvclient.State) (*Content, error) {
 	}
 	k.following, k.losses, k.shaped = true, s.Losses, c.Shaped
 	return c, nil
+}
+
+// ExistingKeys returns the keys from which the existing file was probably exported, where its format reveals them.
+func (k *Keeper) ExistingKeys() []string {
+	r := k.Renderer
+	data, err := k.File.read()
+	if err != nil || r.Template != nil || r.EnvNames || r.Format == Raw {
+		return nil
+	}
+	f, err := keyfile.Read(data, keyfile.Options{Format: r.Format, Prefix: r.Prefix, Nested: r.Nested, Flatten: r.Nested})
+	if err != nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(f.Keys)), func(key string) bool { return !r.matches(key) || keyfile.IsShapeKey(key) })
 }
 
 func held(format string, args ...any) error {

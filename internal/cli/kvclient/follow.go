@@ -21,6 +21,7 @@ type Follower struct {
 	SkipInitial    bool              // the keys that exist at the start are not a change
 	SkipDeletes    bool              // deletes and purges are not a change
 	AcceptHidden   bool              // keys that the user may no longer read count as gone; see State.Hidden
+	Expected       []string          // keys that the user could read before the start
 	Notify         func(text string) // reports outages to the user
 
 	failing bool // see report

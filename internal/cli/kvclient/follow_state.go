@@ -50,14 +50,14 @@ type stateWatch struct {
 	*Follower
 	bucket *natskv.Bucket
 	state  State
-	hidden []string // keys that were lost while the user could not read all of the filter
+	hidden []string // missing keys that are not known to be readable
 }
 
 func (w *stateWatch) run(ctx context.Context, changed func(State)) error {
 	backoff := natskv.Backoff{Max: 5 * time.Second}
 	for !w.Conn.IsClosed() {
 		err := w.follow(ctx, changed)
-		if ctx.Err() != nil || err != nil && w.state.snapshot == nil {
+		if ctx.Err() != nil || natskv.Refused(err) && w.state.snapshot == nil {
 			return Explain(cmp.Or(ctx.Err(), err), w.Bucket, w.Filter)
 		}
 		w.report(err)
@@ -100,7 +100,10 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 // assess records whether keys were lost on the way to a snapshot. last is the previous one of the same view, or nil.
 func (w *stateWatch) assess(ctx context.Context, s, last *natskv.Snapshot) error {
 	old := w.state.snapshot
-	if old == nil || last != nil && s.Vanished == last.Vanished && s.Epoch == last.Epoch {
+	if old == nil {
+		return w.suspect(ctx, slices.DeleteFunc(slices.Clone(w.Expected), func(key string) bool { return s.Keys[key] != nil }))
+	}
+	if last != nil && s.Vanished == last.Vanished && s.Epoch == last.Epoch {
 		return nil
 	}
 	b, err := w.bucket.Reopen(ctx)
@@ -125,6 +128,11 @@ func (w *stateWatch) assess(ctx context.Context, s, last *natskv.Snapshot) error
 		w.state.LastLoss = "keys were purged from the bucket's stream"
 	}
 	w.state.Losses++
+	return w.suspect(ctx, gone)
+}
+
+// suspect checks whether missing keys are hidden from the user.
+func (w *stateWatch) suspect(ctx context.Context, gone []string) error {
 	if w.AcceptHidden {
 		return nil
 	}

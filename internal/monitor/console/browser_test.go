@@ -47,17 +47,7 @@ func manyKeys() int { return effort.Pick(300_000, 1_000_000) }
 
 // TestInBrowser drives the console in Chromium, against a cluster of three processes.
 func TestInBrowser(t *testing.T) {
-	node, err := exec.LookPath("node")
-	if err != nil {
-		needs(t, "node", "install Node.js 20 or later")
-	}
-	if _, err := os.Stat("web/node_modules/playwright-core"); err != nil {
-		needs(t, "internal/monitor/console/web/node_modules", "run: make deps")
-	}
-	browser := findBrowser()
-	if browser == "" {
-		needs(t, "Chromium", "on Debian: apt-get install chromium")
-	}
+	node, browser := browserTools(t)
 	servers := process.NewCluster(t, 3, users)
 
 	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Minute)
@@ -75,6 +65,21 @@ func TestInBrowser(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out.Bytes())
 	}
 	t.Logf("%s", out.Bytes())
+}
+
+func browserTools(t *testing.T) (node, browser string) {
+	node, err := exec.LookPath("node")
+	if err != nil {
+		needs(t, "node", "install Node.js 20 or later")
+	}
+	if _, err := os.Stat("web/node_modules/playwright-core"); err != nil {
+		needs(t, "internal/monitor/console/web/node_modules", "run: make deps")
+	}
+	browser = findBrowser()
+	if browser == "" {
+		needs(t, "Chromium", "on Debian: apt-get install chromium")
+	}
+	return node, browser
 }
 
 func needs(t *testing.T, missing, install string) {

@@ -1,6 +1,6 @@
 // A set of changes: shown before it is made, then made key by key, each only if the key is still as it was shown. Editing,
 // going back, renaming, copying and importing all end here.
-import { type Bucket, Conflict, type Entry, get, read, remove, write } from "./store";
+import { type Bucket, Conflict, type Entry, get, read, remove, unanswered, write } from "./store";
 import { message } from "./session";
 
 export interface Change {
@@ -9,7 +9,7 @@ export interface Change {
   after: Uint8Array | null; // null: the key is deleted
   ttl?: string; // of the new value, counted from the write
   lease?: string; // of the new value; by default the key stays on its lease
-  done?: "made" | "failed";
+  done?: "made" | "failed" | "unknown";
   problem?: string;
 }
 
@@ -42,7 +42,7 @@ export async function make(b: Bucket, c: Change): Promise<void> {
       c.before = null; // The marker may have been compacted since the preview.
       return make(b, c);
     }
-    c.done = "failed";
+    c.done = unanswered(err) ? "unknown" : "failed";
     c.problem = err instanceof Conflict ? "Skipped: the key changed after the preview." : message(err);
   }
 }
@@ -53,6 +53,7 @@ export async function makeAll(b: Bucket, changes: Change[], progress: (done: num
   const failed = new Set<string>();
   let done = 0;
   for (const deletes of [false, true]) {
+    const putFailed = failed.size > 0;
     const some = all.filter((c) => (c.after === null) === deletes);
     for (let i = 0; i < some.length; i += 32) {
       await Promise.all(some.slice(i, i + 32).map(async (c) => {
@@ -61,10 +62,13 @@ export async function makeAll(b: Bucket, changes: Change[], progress: (done: num
         if (copy && failed.has(copy)) {
           c.done = "failed";
           c.problem = "Not deleted, because its copy could not be written.";
+        } else if (deletes && !copy && putFailed) {
+          c.done = "failed";
+          c.problem = "Not deleted, because another change failed.";
         } else {
           await make(b, c);
         }
-        if (c.done === "failed") failed.add(c.key);
+        if (c.done !== "made") failed.add(c.key);
         progress(++done);
       }));
     }

@@ -51,13 +51,15 @@ function isNull(s: Scalar): boolean {
   return s.tag ? s.tag === tagPrefix + "null" : s.type === "PLAIN" && /^(|~|null|Null|NULL)$/.test(s.source ?? "");
 }
 
+const otherFormats = "For other formats, use cleat kv import.";
+
 export async function parse(text: string): Promise<Map<string, Uint8Array>> {
   const yaml = await import("yaml"); // JSON is a subset of YAML.
   const lines = new yaml.LineCounter();
   const doc = yaml.parseDocument(text, { schema: "failsafe", resolveKnownTags: false, lineCounter: lines, prettyErrors: true });
   const fail: Fail = (at, problem) => new Error(`Line ${lines.linePos((at as Node | null)?.range?.[0] ?? 0).line}: ${problem}`);
-  if (doc.errors[0]) throw new Error("Cannot parse the file: " + doc.errors[0].message.split("\n")[0]);
-  if (!yaml.isMap(doc.contents)) throw new Error("The file must contain a mapping from keys to values.");
+  if (doc.errors[0]) throw new Error("Cannot parse the file: " + doc.errors[0].message.split("\n")[0]!.replace(/:?$/, ". ") + otherFormats);
+  if (!yaml.isMap(doc.contents)) throw new Error("The file must contain a mapping from keys to values. " + otherFormats);
   checkProperties(yaml, doc, fail);
 
   const found = new Map<string, Uint8Array>();
@@ -81,7 +83,7 @@ export async function parse(text: string): Promise<Map<string, Uint8Array>> {
     } else if (yaml.isMap(value) && (marked || value.items.length === 1)) {
       base64 = value.get("base64");
     }
-    if (typeof base64 !== "string") throw fail(key, `the value of ${name} is not a string. Quote it, or write binary data as {base64: ...}.`);
+    if (typeof base64 !== "string") throw fail(key, `the value of ${name} is not a string. Quote it, or import a nested file with cleat kv import.`);
     try {
       found.set(name, fromBase64(base64));
     } catch {

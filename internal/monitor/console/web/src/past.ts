@@ -1,9 +1,9 @@
 // The past of a bucket with a retention window: its changes, its keys at a moment, and the rollback to that moment.
-import { headers, nuid } from "@nats-io/nats-core";
-import { type Change, changesMax, same } from "./changes";
+import { changesMax, same } from "./changes";
 import { parseDuration, plural } from "./format";
 import { matches } from "./session";
-import { type Bucket, compare, describeWriter, type Entry, now, openBucket, read, type Writer } from "./store";
+import { type Bucket, compare, describeWriter, type Entry, now, read, type Writer } from "./store";
+import type { Step } from "./txn";
 
 /** Moment names a state of a bucket. ago is in nanoseconds; without any field, it is the present. */
 export interface Moment {
@@ -164,10 +164,6 @@ export interface Rollback {
   skipped: { key: string; reason: string }[];
 }
 
-interface Step extends Change {
-  deadline: number; // of the value's own TTL, on the clock of performance.now; 0: it has none
-}
-
 export async function planRollback(b: Bucket, pattern: string, at: Moment): Promise<Rollback> {
   const began = performance.now();
   const [then, current] = [await readAt(b, pattern, at), await readAt(b, pattern, {})];
@@ -196,96 +192,4 @@ export async function planRollback(b: Bucket, pattern: string, at: Moment): Prom
     plan.changes.push({ key, before: present.get(key) ?? null, after: was?.value ?? null, ttl: never ? "never" : "", deadline });
   }
   return plan;
-}
-
-// The server's bounds on one transaction, which count subjects and headers too.
-const batchMax = 1_000;
-const batchBytesMax = 16 << 20;
-const stepOverhead = 512;
-
-/** batchesOf splits a rollback into as few transactions as possible. */
-export function batchesOf({ changes }: Rollback): Step[][] {
-  const batches: Step[][] = [];
-  let bytes = 0;
-  for (const step of changes) {
-    const size = stepOverhead + step.key.length + (step.after?.length ?? 0);
-    const last = batches.at(-1);
-    if (last && last.length < batchMax && bytes + size <= batchBytesMax) {
-      last.push(step);
-      bytes += size;
-    } else {
-      batches.push([step]);
-      bytes = size;
-    }
-  }
-  return batches;
-}
-
-/** AtomicDisabled means that the bucket needs allow_atomic, as it does before cluster format 12. */
-class AtomicDisabled extends Error {}
-
-/** rollBack commits the transactions of a plan in order and marks their changes as made. It stops at the first that fails. */
-export async function rollBack(b: Bucket, plan: Rollback, progress: (done: number) => void): Promise<void> {
-  const { config } = (await openBucket(b.name)).info;
-  let done = 0;
-  for (const batch of batchesOf(plan)) {
-    try {
-      await commit(b, batch, config.max_msg_size);
-    } catch (error) {
-      if (!(error instanceof AtomicDisabled)) throw error;
-      await now().jsm.streams.update(b.stream, { allow_atomic: true });
-      await commit(b, batch, config.max_msg_size);
-    }
-    for (const step of batch) step.done = "made";
-    progress((done += batch.length));
-  }
-}
-
-/** fieldsOf returns the headers that make a step a conditional write. */
-function fieldsOf(step: Step): Record<string, string> {
-  const fields: Record<string, string> = { "Nats-Expected-Last-Subject-Sequence": String(step.before?.revision ?? 0) };
-  if (step.after === null) fields["KV-Operation"] = "DEL";
-  const seconds = Math.ceil((step.deadline - performance.now()) / 1_000);
-  if (step.deadline && seconds <= 0) throw new Error(`The earlier value of ${step.key} expired after the preview.`);
-  if (step.deadline || step.ttl) fields["Nats-TTL"] = step.deadline ? String(seconds) : step.ttl!;
-  return fields;
-}
-
-const partOverhead = 64; // bounds the Cleat-Batch-Part header
-
-async function commit(b: Bucket, batch: Step[], valueMax: number): Promise<void> {
-  const { nc } = now();
-  const id = nuid.next();
-  const payloadMax = nc.info?.max_payload ?? Infinity;
-  let largest: Step | undefined; // of the steps that are sent in parts
-  const send = async (step: Step, fields: Record<string, string>, data: Uint8Array, answered: boolean) => {
-    const h = headers();
-    for (const [name, value] of Object.entries(fields)) h.set(name, value);
-    if (!answered) return nc.publish(b.prefix + step.key, data, { headers: h });
-    const reply = await nc.request(b.prefix + step.key, data, { headers: h, timeout: 20_000 });
-    const error = reply.data.length ? reply.json<{ error?: { err_code: number; description: string } }>().error : undefined;
-    if (error?.err_code === 10174) throw new AtomicDisabled(error.description);
-    if (error?.err_code === 10071 || error?.err_code === 10164) throw new Error("A key changed after the preview, so its transaction changed nothing.");
-    if (largest && (error?.err_code === 10054 || error?.err_code === 20032)) throw new Error(`Cannot restore ${largest.key}: ${error.description}.`);
-    if (error) throw new Error(error.description);
-  };
-  for (const [i, step] of batch.entries()) {
-    const [value, last] = [step.after ?? new Uint8Array(), i === batch.length - 1];
-    const fields = { "Nats-Batch-Id": id, ...fieldsOf(step) };
-    const ending: Record<string, string> = last ? { "Nats-Batch-Commit": "1" } : {};
-    const whole = { ...fields, "Nats-Batch-Sequence": String(i + 1), ...ending };
-    const overhead = Object.entries(whole).reduce((n, [name, text]) => n + `${name}: ${text}\r\n`.length, "NATS/1.0\r\n\r\n".length);
-    if (overhead + value.length <= Math.min(payloadMax, valueMax > 0 ? valueMax : Infinity)) {
-      await send(step, whole, value, i === 0 || last);
-      continue;
-    }
-    // The batch headers of a value that is sent in parts do not count against the size limits.
-    if (value.length >= (largest?.after?.length ?? 0)) largest = step;
-    const room = Math.max(1, payloadMax - overhead - partOverhead);
-    for (let offset = 0, done = false; !done; offset += room) {
-      done = offset + room >= value.length;
-      const part = { ...fields, "Cleat-Batch-Part": `${i + 1} ${offset} ${value.length}`, ...(done ? ending : {}) };
-      await send(step, part, value.subarray(offset, offset + room), i === 0 || (done && last));
-    }
-  }
 }

@@ -1,7 +1,7 @@
 // Buckets and entries, as requests that every JetStream client makes: a bucket is the stream KV_<bucket>, a key the subject
 // $KV.<bucket>.<key>, a revision the sequence.
 import { JetStreamApiError, type StreamConfig, type StoredMsg, type StreamInfo, type StreamUpdateConfig } from "@nats-io/jetstream";
-import { createInbox, headers, type Msg, type MsgHdrs, nanos } from "@nats-io/nats-core";
+import { createInbox, headers, type Msg, type MsgHdrs, nanos, PermissionViolationError, RequestError, TimeoutError } from "@nats-io/nats-core";
 import { mayPublish, mayPublishBelow, online, type Session, session } from "./session";
 
 export interface Bucket {
@@ -248,6 +248,11 @@ export function describeWriter(w: Writer): string {
 
 /** Conflict tells that somebody else has changed a key since it was read. */
 export class Conflict extends Error {}
+
+/** unanswered reports whether a request ended without a verdict, so that a write may have been stored. */
+export function unanswered(err: unknown): boolean {
+  return err instanceof TimeoutError || (err instanceof RequestError && !err.isNoResponders() && !(err.cause instanceof PermissionViolationError));
+}
 
 /** write stores a value if the key's last revision is still the one given; 0: if there is none. Without lease, it detaches the key. */
 export async function write(b: Bucket, key: string, value: Uint8Array, revision: number, ttl = "", lease = ""): Promise<number> {

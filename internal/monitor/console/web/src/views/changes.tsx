@@ -4,21 +4,34 @@ import { type Change, kindOfChange, live, makeAll } from "../changes";
 import { plural } from "../format";
 import { tell } from "../session";
 import type { Bucket } from "../store";
+import { batchesOf, commitImport } from "../txn";
 import { Difference } from "../parts/text";
 import { Dialog, Empty, Problem, useAction } from "../parts/ui";
 
 const shownMax = 500;
 const words = { create: "new", update: "changed", delete: "deleted", same: "unchanged" } as const;
 
-export function Changes(p: { bucket: Bucket; title: string; verb: string; changes: Change[]; onClose: (made: boolean) => void }) {
+interface Props {
+  bucket: Bucket;
+  title: string;
+  verb: string;
+  changes: Change[];
+  atomic?: boolean; // make them in one transaction, if they fit
+  note?: string;
+  onClose: (made: boolean) => void;
+}
+
+export function Changes(p: Props) {
   const all = p.changes.filter((c) => kindOfChange(c) !== "same");
   const [done, setDone] = useState(0);
   const [state, setState] = useState<"preview" | "made">("preview");
   const action = useAction();
   const failed = all.filter((c) => c.done === "failed").length;
+  const unknown = all.filter((c) => c.done === "unknown").length;
+  const fits = batchesOf(all).length <= 1;
   const make = () =>
     action.run(async () => {
-      await makeAll(p.bucket, all, setDone);
+      await (p.atomic && fits ? commitImport(p.bucket, p.changes) : makeAll(p.bucket, all, setDone));
       setState("made");
       if (all.every((c) => c.done === "made")) {
         tell(plural(all.length, "change") + " applied.");
@@ -29,8 +42,11 @@ export function Changes(p: { bucket: Bucket; title: string; verb: string; change
     <Dialog title={p.title} wide onClose={() => p.onClose(state === "made")}>
       {all.length === 0 && <Empty title="No changes"><p>The bucket already has these values.</p></Empty>}
       {all.length > 0 && <ChangeList changes={p.changes} />}
+      {p.note && <p class="quiet">{p.note}</p>}
+      {p.atomic && !fits && <p class="problem">This is not atomic, so readers may see a part of it: a transaction holds at most 1,000 changes and 16 MiB.</p>}
       <Problem error={action.error} />
       {state === "made" && failed > 0 && <p class="problem" role="alert">{plural(failed, "key")} could not be changed.</p>}
+      {state === "made" && unknown > 0 && <p class="problem" role="alert">The outcome is unknown for {plural(unknown, "key")}.</p>}
       <footer>
         {action.busy && <progress value={done} max={all.length} />}
         <button type="button" onClick={() => p.onClose(state === "made")}>{state === "made" || !all.length ? "Close" : "Cancel"}</button>

@@ -1,7 +1,8 @@
 // The preview of a rollback, and its outcome.
 import { useState } from "preact/hooks";
 import { count, plural } from "../format";
-import { batchesOf, type Moment, planRollback, rollBack } from "../past";
+import { type Moment, planRollback } from "../past";
+import { batchesOf, commitInBatches } from "../txn";
 import { tell } from "../session";
 import type { Bucket } from "../store";
 import { Dialog, Empty, Loading, Problem, useAction, useLoad } from "../parts/ui";
@@ -31,11 +32,11 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () =
     );
   }
   const { changes, skipped } = plan;
-  const transactions = batchesOf(plan).length;
+  const transactions = batchesOf(plan.changes).length;
   const failed = Boolean(action.error);
   const run = () =>
     action.run(async () => {
-      await rollBack(p.bucket, plan, setDone);
+      await commitInBatches(p.bucket, plan.changes, setDone);
       tell(`Rolled back ${plural(changes.length, "key")}.`);
       p.onClose();
     });

@@ -37,8 +37,13 @@ export function Export(p: { bucket: Bucket; path: string; onClose: () => void })
   );
 }
 
-/** planned compares what a file says with what there is. */
-async function planned(b: Bucket, wanted: Map<string, Uint8Array>, path: string, prune: boolean): Promise<Change[]> {
+interface Plan {
+  changes: Change[];
+  note: string;
+}
+
+/** planned compares a file with the bucket, by the rules of cleat kv import. */
+async function planned(b: Bucket, wanted: Map<string, Uint8Array>, path: string, prune: boolean): Promise<Plan> {
   if (wanted.size > changesMax) throw new Error(`The file has more than ${changesMax} keys. Use cleat kv import.`);
   const before = new Map<string, Entry>();
   const keys = [...wanted.keys()];
@@ -46,18 +51,22 @@ async function planned(b: Bucket, wanted: Map<string, Uint8Array>, path: string,
     await read(b, { patterns: keys.slice(i, i + 200) }, (e) => before.set(e.key, e));
   }
   const changes: Change[] = keys.map((key) => ({ key, before: before.get(key) ?? null, after: wanted.get(key)! }));
-  if (prune) {
-    for (const e of await branch(b, path)) if (!wanted.has(e.key)) changes.push({ key: e.key, before: e, after: null });
+  const kept: string[] = [];
+  for (const e of prune ? await branch(b, path) : []) {
+    if (wanted.has(e.key)) continue;
+    if (e.lease || e.session || e.claim) kept.push(e.key);
+    else changes.push({ key: e.key, before: e, after: null });
   }
-  return changes;
+  const names = kept.slice(0, 10).join(", ") + (kept.length > 10 ? `, and ${kept.length - 10} more` : "");
+  return { changes, note: names && `The keys of leases, sessions and locks are kept: ${names}` };
 }
 
 export function Import(p: { bucket: Bucket; path: string; onClose: () => void }) {
   const [text, setText] = useState("");
   const [prune, setPrune] = useState(false);
-  const [changes, setChanges] = useState<Change[] | null>(null);
+  const [plan, setPlan] = useState<Plan | null>(null);
   const action = useAction();
-  if (changes) return <Changes bucket={p.bucket} title={`Import into ${p.bucket.name}`} verb="Import" changes={changes} onClose={p.onClose} />;
+  if (plan) return <Changes bucket={p.bucket} title={`Import into ${p.bucket.name}`} verb="Import" atomic {...plan} onClose={p.onClose} />;
   const choose = (file?: File) => {
     if (file) void action.run(async () => setText(await load(file)));
   };
@@ -67,10 +76,10 @@ export function Import(p: { bucket: Bucket; path: string; onClose: () => void })
       <form
         onSubmit={(e) => {
           e.preventDefault();
-          void action.run(async () => setChanges(await planned(p.bucket, await parse(text), p.path, prune)));
+          void action.run(async () => setPlan(await planned(p.bucket, await parse(text), p.path, prune)));
         }}
       >
-        <Field label="File" hint="A JSON or YAML mapping from keys to values, in the export format">
+        <Field label="File" hint="A flat JSON or YAML mapping from keys to values. For nested files and other formats, use cleat kv import">
           <input type="file" accept=".json,.yaml,.yml,application/json,text/yaml" onChange={(e) => choose(e.currentTarget.files?.[0])} />
         </Field>
         <Field label="Or paste its contents">

@@ -1,0 +1,70 @@
+package kvclient
+
+import (
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
+)
+
+func TestImportConflictChangesNothing(t *testing.T) {
+	b := startRetained(t, "memory")
+	for _, key := range []string{"same", "changed", "pruned", "new"} {
+		for _, existing := range []string{"same", "changed", "pruned"} {
+			b.put(existing, "1")
+		}
+		entries, err := b.Entries(b.ctx, "B", ">", true)
+		b.check(err)
+		plan, err := b.NewImport(b.ctx, "B", ">", entries, keyfile.Keys{"same": []byte("1"), "changed": []byte("2"), "new": nil}, ">")
+		b.check(err)
+		b.put(key, "other")
+		before := b.current()
+		_, err = plan.Apply(b.ctx)
+		var said strings.Builder
+		if (cli.Target{}).Report(&said, err) != cli.ExitConflict || !strings.Contains(said.String(), key+": changed") || !maps.Equal(b.current(), before) {
+			t.Errorf("after a put of %s: %s%v", key, &said, b.current())
+		}
+	}
+}
+
+func TestImportLimitCountsOnlyChanges(t *testing.T) {
+	b := startRetained(t, "memory")
+	wanted := keyfile.Keys{}
+	for _, changes := range []int{1001, 1000} {
+		for range changes {
+			wanted[fmt.Sprint(len(wanted))] = []byte("v")
+		}
+		entries, err := b.Entries(b.ctx, "B", ">", true)
+		b.check(err)
+		plan, err := b.NewImport(b.ctx, "B", ">", entries, wanted, "")
+		b.check(err)
+		_, err = plan.Apply(b.ctx)
+		if b.check(err); (plan.NotAtomic == "") != (changes == 1000) || len(b.current()) != len(wanted) {
+			t.Errorf("%d changes: %q, %d keys", changes, plan.NotAtomic, len(b.current()))
+		}
+	}
+}
+
+func TestUnansweredImportIsUnknown(t *testing.T) {
+	b := startRetained(t, "memory")
+	plan, err := b.NewImport(b.ctx, "B", ">", nil, keyfile.Keys{"a": nil}, "")
+	b.check(err)
+	b.Conn.Close()
+	for _, reason := range []string{"", "too large"} {
+		plan.NotAtomic = reason
+		if results, err := plan.Apply(b.ctx); len(results) != 1 || !results[0].Unknown() || plan.NotAtomic != reason {
+			t.Errorf("%q: %v, %v", reason, results, err)
+		}
+	}
+}
+
+func TestBelow(t *testing.T) {
+	for pattern, want := range map[string]string{">": "a.b.>", "a.>": "a.b.>", "*.b.c": "a.b.c", "a.b.*.>": "a.b.*.>", "a.b": "", "a.bc.>": "", "*": "", "": ""} {
+		if got := Below("a.b", pattern); got != want {
+			t.Errorf("%q: got %q, want %q", pattern, got, want)
+		}
+	}
+}

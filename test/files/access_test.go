@@ -1,0 +1,69 @@
+//go:build linux
+
+package files
+
+import (
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cleatkv/cleat/test/process"
+)
+
+func TestExportThroughLostAccessAndANewPassword(t *testing.T) {
+	t.Parallel()
+	users := func(password, keys string) string {
+		return fmt.Sprintf(`authorization { users: [{user: admin, password: pw},
+			{user: host, password: %q, kv: [{bucket: B, keys: %q, allow: [read]}]}] }`, password, keys)
+	}
+	current := users("one", ">")
+	s := process.New(t, current)
+	h := host{t, s.Dir}
+	reload := func(next string) {
+		h.write("server.conf", strings.Replace(h.read("server.conf"), current, next, 1))
+		h.check(s.Signal(syscall.SIGHUP))
+		current = next
+	}
+	command, err := process.Command()
+	h.check(err)
+	cleat := func(user, password string, args ...string) *exec.Cmd {
+		cmd := exec.Command(command[0], append(args, "--no-context", "--timeout", "20s", "-s", s.URL(), "--user", user, "--password", password)...)
+		cmd.Dir = h.dir
+		return cmd
+	}
+	deploy := func(version string) {
+		h.write("in.yaml", fmt.Sprintf("user: %s\npassword: %[1]s\n", version))
+		h.run(cleat("admin", "pw", "kv", "import", "B", "in.yaml", "--force"))
+	}
+	h.run(cleat("admin", "pw", "kv", "add", "B"))
+	deploy("v1")
+	h.write("password", "one")
+	watch := func() *process.Program {
+		return process.Background(t, cleat("host", "file://"+filepath.Join(h.dir, "password"),
+			"kv", "export", "B", "--file", "out.yaml", "--watch", "--debounce", "0s", "--check", `cat "$CLEAT_FILE" >>seen`))
+	}
+	export := watch()
+	h.await("out.yaml", "v1")
+
+	reload(users("one", "user"))
+	s.AwaitLog(t, "Reloaded")
+	deploy("v2")
+	export.AwaitLog(t, "may no longer read key password")
+	export.Kill()
+	export = watch()
+	export.AwaitLog(t, "may no longer read key password")
+	reload(users("one", ">"))
+	h.await("out.yaml", "v2")
+
+	reload(users("two", ">"))
+	export.AwaitLog(t, "refused the login, will retry")
+	deploy("v3")
+	h.write("password", "two")
+	h.await("out.yaml", "v3")
+	if want := "password: v1\nuser: v1\npassword: v2\nuser: v2\npassword: v3\nuser: v3\n"; h.read("seen") != want {
+		t.Errorf("the versions of the file were\n%s", h.read("seen"))
+	}
+}
