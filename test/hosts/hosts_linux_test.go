@@ -99,10 +99,12 @@ func TestFaults(t *testing.T) {
 	// All disks are lost, after a host with another uid has continued the backup.
 	s.run("n1", "systemctl stop cleat-backup")
 	safe = time.Now()
-	s.await("ws", "cleat backup restore /share/backups --bucket ledger --as drill --to-time "+safe.Add(time.Second).UTC().Format(time.RFC3339))
+	// The recovery gave the cluster a new id.
+	const latest = `$(cleat backup list /share/backups -o json | grep -o '"cluster": *"[^"]*' | tail -n 1 | cut -d '"' -f 4)`
+	s.await("ws", "cleat backup restore /share/backups --from "+latest+" --bucket ledger --as drill --to-time "+safe.Add(time.Second).UTC().Format(time.RFC3339))
+	lost := strings.TrimSpace(s.run("ws", "echo "+latest))
 	s.control("wipe", servers...)
 	w.ledger.ForgetAfter(safe)
-	lost := strings.TrimSpace(s.run("ws", `cleat backup list /share/backups -o json | grep -o '"cluster": *"[^"]*' | tail -n 1 | cut -d '"' -f 4`))
 	s.provision("0.6.0", servers...)
 	s.run("ws", `sed -i 's/ key: $CLEAT_KEY,//' prod/*/cleat.conf; prod/apply.sh --new-cluster`)
 	s.run("ws", "cleat backup restore /share/backups --from "+lost+" --replace-empty --skip-existing")

@@ -20,8 +20,22 @@ import (
 
 var (
 	released = flag.String("released", "", "the binary of version 0.5")
+	packages = flag.String("packages", "", "the absolute path of a directory that keeps the packages between runs; empty it when a binary changes")
 	base     = flag.String("base", "../../bin/hosts/base", "the hosts' root file system, which is created if it is missing")
 )
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if *packages == "" {
+		dir, err := os.MkdirTemp("", "cleat-packages")
+		if err != nil {
+			panic(err)
+		}
+		defer os.RemoveAll(dir)
+		*packages = dir
+	}
+	m.Run()
+}
 
 const patience = 10 * time.Minute
 
@@ -84,8 +98,11 @@ func (s *site) shared(name string) string { return filepath.Join(s.dir, "share",
 
 // pack puts the release artifacts of a binary into /share/VERSION.
 func (s *site) pack(binary, version string) {
-	s.output(exec.Command("go", "run", "-C", "../../release", ".",
-		"-binary", binary, "-version", version, "-only", "linux-"+runtime.GOARCH, "-out", s.shared(version)))
+	dir := filepath.Join(*packages, version)
+	if _, err := os.Stat(filepath.Join(dir, "SHA256SUMS")); err != nil {
+		s.output(exec.Command("go", "run", "-C", "../../release", ".", "-binary", binary, "-version", version, "-only", "linux-"+runtime.GOARCH, "-out", dir))
+	}
+	s.must(os.CopyFS(s.shared(version), os.DirFS(dir)))
 }
 
 func (s *site) script(args ...string) (string, error) {
