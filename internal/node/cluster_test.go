@@ -37,6 +37,8 @@ type testCluster struct {
 
 	partition *partition // nil: the servers connect directly
 
+	adjust func(server int, w *World) // may be nil
+
 	opened sync.Map // *cluster.Cluster by server
 
 	mu  sync.Mutex
@@ -100,6 +102,9 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	o := Options{
 		Flags: flags, Config: cfg, Check: c.checker, Log: Log{Logger: slog.New(slog.NewTextHandler(c, nil)).With("on", i)},
 		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.partition.dialFrom(c.wires, i), LogKept: c.logKept},
+	}
+	if c.adjust != nil {
+		c.adjust(i, &o.World)
 	}
 	o.World.Opened = func(_ *broker.Broker, cl *cluster.Cluster) { c.opened.Store(i, cl) }
 	go func() { ended <- Run(ctx, o) }()

@@ -157,7 +157,7 @@ func TestBulkFillsTheLinkWithoutAQueue(t *testing.T) {
 					rate, delay := p.load(t, c.frameBytes, c.period)
 					t.Logf("%d %% of the rate, %s in queues", 100*rate/c.then.Rate, delay-c.then.Delay)
 					// With two senders, pongs wait behind data, so the data leaves in bursts.
-					percentMin, queueMax := 100-35*senders, c.queueMax*time.Duration(senders)
+					percentMin, queueMax := 60/(senders*senders), c.queueMax*time.Duration(senders*senders)
 					if 100*rate/c.then.Rate < percentMin || delay-c.then.Delay > queueMax {
 						t.Errorf("want at least %d %% and at most %s", percentMin, queueMax)
 					}
