@@ -135,7 +135,11 @@ func (a *Account) Binds(to, queue string) bool {
 		return (s.subject == subj || s.remote == nil && s.shadowOf == nil && s.client == nil) && reach.includes(s)
 	}
 	r := matches.Get().(*subject.Result[*Sub])
-	defer matches.Put(r)
+	defer func() {
+		clear(r.Plain) // The pool must not keep subscriptions alive.
+		clear(r.Groups)
+		matches.Put(r)
+	}()
 	a.subs.Match(subj, r)
 	for _, g := range r.Groups {
 		if (queue == "" || queue == g.Name) && slices.ContainsFunc(g.Members, binds) {

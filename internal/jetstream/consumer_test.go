@@ -338,6 +338,7 @@ func TestIdleWatchersAreCheap(t *testing.T) {
 	const n = 10_000
 	var before, after runtime.MemStats
 	runtime.GC()
+	runtime.GC() // The second collection empties the pools that earlier tests filled.
 	runtime.ReadMemStats(&before)
 	goroutines := runtime.NumGoroutine()
 	begun := time.Now()
@@ -354,7 +355,7 @@ func TestIdleWatchersAreCheap(t *testing.T) {
 	}
 	runtime.GC()
 	runtime.ReadMemStats(&after)
-	each := (after.HeapAlloc - before.HeapAlloc) / n
+	each := (int64(after.HeapAlloc) - int64(before.HeapAlloc)) / n
 	t.Logf("%d watchers in %v, %d bytes each, %d goroutines more", n, took, each, runtime.NumGoroutine()-goroutines)
 	if each > 6<<10 {
 		t.Errorf("a watcher costs %d bytes", each)
