@@ -20,8 +20,9 @@ type Lock struct {
 	unlock func() error
 }
 
-// Lock waits for the lock that `cleat lock BUCKET KEY` takes. Waiters normally get it in order of arrival. A lock is not
-// reentrant: each call is a contender of its own, also within one goroutine.
+// Lock waits for the lock that `cleat lock BUCKET KEY` takes. Waiters get it in order of arrival. A lock is not
+// reentrant: each call is a contender of its own, also within one goroutine. If ctx ends first, the call gives up its
+// place in the queue.
 func (b *Bucket) Lock(ctx context.Context, key string, options ...HoldOption) (*Lock, error) {
 	return b.acquire(ctx, key, processName(), lock.Forever, options)
 }
@@ -47,8 +48,7 @@ func (b *Bucket) acquire(ctx context.Context, key, value string, wait time.Durat
 	if err := checkTTL(ttl); err != nil {
 		return nil, failed(action, err)
 	}
-	core, err := lock.Acquire(ctx, b.api, lock.Options{Bucket: b.core.Name, Key: key, Value: []byte(value), TTL: ttl,
-		Wait: wait, Notify: func(string) {}})
+	core, err := lock.AcquireIn(ctx, b.core, lock.Options{Key: key, Value: []byte(value), TTL: ttl, Wait: wait})
 	if err != nil {
 		return nil, failed(action, err)
 	}

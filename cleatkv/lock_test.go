@@ -42,7 +42,7 @@ func TestManyLocksOnOneConnection(t *testing.T) {
 
 // A claim takes several round trips, which together exceed a distant waiter's turn.
 func TestDistantWaiterIsNotStarved(t *testing.T) {
-	r := newRig(t, "", jetstream.KeyValueConfig{})
+	r := newRig(t, withoutLockRequests, jetstream.KeyValueConfig{})
 	near := must(cleatkv.Open(r.ctx, r.js, "B"))
 	ctx, cancel := context.WithCancel(r.ctx)
 	var group sync.WaitGroup
@@ -75,7 +75,7 @@ func TestDistantWaiterIsNotStarved(t *testing.T) {
 }
 
 func TestSkippedWaiterReturnsToTheFront(t *testing.T) {
-	r := newRig(t, "", jetstream.KeyValueConfig{})
+	r := newRig(t, withoutLockRequests, jetstream.KeyValueConfig{})
 	holder := must(r.b.Lock(r.ctx, "lock"))
 	next := make(chan *cleatkv.Lock)
 	go func() { next <- must(r.b.Campaign(r.ctx, "lock", "skipped")) }()
@@ -143,26 +143,42 @@ func TestContextsEndBeforeTheLease(t *testing.T) {
 	r.is(lease.Revoke(), cleatkv.ErrLost)
 }
 
-func TestWaiterOutwaitsTheHolderOfAnEarlierHistory(t *testing.T) {
-	r := newRig(t, "", jetstream.KeyValueConfig{})
+func TestWaiterOutwaitsTheHolderOfAnEarlierEpoch(t *testing.T) {
+	for name, connected := range map[string]bool{"connected": true, "disconnected": false} {
+		t.Run(name, func(t *testing.T) { bothWays(t, func(r *rig) { outwaitEarlierEpoch(r, connected) }) })
+	}
+}
+
+func outwaitEarlierEpoch(r *rig, connected bool) {
+	t := r.T
 	holder := must(r.b.Lock(r.ctx, "lock", cleatkv.TTL(5*time.Second)))
 	other := &rig{T: t, link: new(link)}
 	js := r.connect(nats.SetCustomDialer(other.link), nats.MaxReconnects(-1), nats.ReconnectWait(10*time.Millisecond))
 	other.nc = js.Conn()
 	next := make(chan *cleatkv.Lock)
-	go func() { next <- must(must(cleatkv.Open(r.ctx, js, "B")).Lock(r.ctx, "lock")) }()
-	r.until("the waiter has queued", func() bool { return errorOf(r.kv.History(r.ctx, "lock._cleat.queue")) == nil })
+	go func() {
+		lock, err := must(cleatkv.Open(r.ctx, js, "B")).Lock(r.ctx, "lock", cleatkv.TTL(2*time.Second))
+		if err != nil && (!connected || !errors.Is(err, cleatkv.ErrNotFound)) {
+			t.Error(err)
+		}
+		next <- lock
+	}()
+	r.awaitWaiters(1)
 	r.disconnect()
-	other.disconnect()
+	if !connected {
+		other.disconnect()
+	}
 	r.recreate()
 	other.link.down.Store(false)
 	successor := <-next
-	if holder.Context().Err() == nil {
+	if successor != nil && holder.Context().Err() == nil {
 		t.Error("the lock has two holders")
 	}
 	r.link.down.Store(false)
-	r.is(holder.Unlock(), cleatkv.ErrLost)
-	check(successor.Unlock())
+	<-holder.Context().Done()
+	if r.is(holder.Unlock(), cleatkv.ErrLost); successor != nil {
+		_ = successor.Unlock() // Its short TTL may have passed on a slow machine.
+	}
 }
 
 func TestRegistrationIsRepeated(t *testing.T) {

@@ -1,6 +1,7 @@
 package cleatkv_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"iter"
@@ -119,10 +120,12 @@ func collect[T any](seq iter.Seq2[T, error]) (all []T, _ error) {
 
 // link is a dialer with faults.
 type link struct {
-	down  atomic.Bool  // dialing fails
-	sever atomic.Bool  // the next write is lost, and ends the connection
-	deaf  sync.RWMutex // while it is locked, nothing is received
-	delay atomic.Int64 // nanoseconds before each write
+	down    atomic.Bool  // dialing fails
+	sever   atomic.Bool  // the next write is lost, and ends the connection
+	deaf    sync.RWMutex // while it is locked, nothing is received
+	lag     atomic.Int64 // nanoseconds for which each write travels, without blocking the next
+	onWrite atomic.Pointer[func([]byte) (lost bool)]
+	delay   atomic.Int64 // nanoseconds before each write
 }
 
 func (l *link) Dial(network, address string) (net.Conn, error) {
@@ -147,6 +150,14 @@ func (c linkConn) Read(b []byte) (int, error) {
 
 func (c linkConn) Write(b []byte) (int, error) {
 	time.Sleep(time.Duration(c.link.delay.Load()))
+	if hook := c.link.onWrite.Load(); hook != nil && (*hook)(b) {
+		return len(b), nil
+	}
+	if lag := time.Duration(c.link.lag.Load()); lag > 0 {
+		late := bytes.Clone(b)
+		time.AfterFunc(lag, func() { _, _ = c.Conn.Write(late) })
+		return len(b), nil
+	}
 	if c.link.sever.Swap(false) {
 		return len(b), c.Close()
 	}

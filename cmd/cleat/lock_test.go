@@ -44,7 +44,7 @@ func (s *stage) holdStubbornly() (holder *exec.Cmd, gone func() bool) {
 // awaitRenewals waits for n more renewals: requests for a leased lock, and writes of the guard otherwise.
 func (s *stage) awaitRenewals(n int) {
 	renewals := make(chan *nats.Msg, 100)
-	for _, subject := range []string{"$JS.API.CLEAT.LEASE.RENEW.B.*", "$KV.B.k._cleat.lease"} {
+	for _, subject := range []string{"$JS.API.CLEAT.LOCK.RENEW.B", "$KV.B.k._cleat.lease"} {
 		sub, err := s.js.Conn().ChanSubscribe(subject, renewals)
 		s.check(err)
 		defer sub.Unsubscribe()
@@ -163,7 +163,7 @@ func TestLockRenews(t *testing.T) {
 			s := newStage(t, bucket)
 			_, gone := s.holdStubbornly()
 			s.start("waiter", "elect", "B", "k", "elected")
-			s.awaitRenewals(6)
+			s.awaitRenewals(9) // Up to three are the waiter's.
 			e, err := s.kv.Get(t.Context(), "k")
 			s.check(err)
 			if gone() || strings.Contains(s.file("waiter"), "elected") {
@@ -176,10 +176,11 @@ func TestLockRenews(t *testing.T) {
 	}
 }
 
-// Compaction removes the guard of a leased lock without an event. Without it, a contender would not wait for the holder
+// Compaction removes the guard of a fallback lock without an event. Without it, a contender would not wait for the holder
 // to stop after the lock's key is deleted.
 func TestLockRewritesItsGuardAfterCompaction(t *testing.T) {
-	s := newStage(t, jetstream.KeyValueConfig{})
+	s := newStageWith(t, `no_auth_user: a
+		authorization { users: [{user: a, permissions: {publish: {deny: "$JS.API.CLEAT.LOCK.>"}}}] }`, jetstream.KeyValueConfig{})
 	s.holdStubbornly()
 	b, err := natskv.Open(t.Context(), s.js, "B")
 	s.check(err)
@@ -207,7 +208,9 @@ func TestLockList(t *testing.T) {
 				s.check(json.Unmarshal([]byte(s.file("list")), &locks))
 				return len(locks) == 1 && len(locks[0].Waiters) == 1
 			}, func() string { return s.file("list") })
-			if l := locks[0]; l.Key != "k" || l.Holder != "host a" || l.Token != 3 || l.Waiters[0] != "host b" || (l.Lease != nil) != (name == "leased") {
+			held, err := s.kv.Get(t.Context(), "k")
+			s.check(err)
+			if l := locks[0]; l.Key != "k" || l.Holder != "host a" || l.Token != held.Revision() || l.Waiters[0] != "host b" || (l.Lease != nil) != (name == "leased") {
 				t.Error(s.file("list"))
 			}
 		})

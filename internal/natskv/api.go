@@ -44,6 +44,9 @@ func (a API) Prefix() string {
 	return jetstream.DefaultAPIPrefix
 }
 
+// Movable reports whether a failover may reconnect the connection.
+func (a API) Movable() bool { return a.conn.Movable }
+
 // Timeout returns how long one request waits for its reply.
 func (a API) Timeout() time.Duration { return a.Options().DefaultTimeout }
 
@@ -58,6 +61,19 @@ func (a API) RequestWithHeader(ctx context.Context, subject string, h nats.Heade
 	return a.call(ctx, subject, body, reply, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
 		return a.conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: a.Prefix() + subject, Header: h, Data: body})
 	})
+}
+
+// LongPoll is Request for a reply that the server may delay for up to wait. It never switches servers.
+func (a API) LongPoll(ctx context.Context, subject string, wait time.Duration, body, reply any) error {
+	m, err := a.send(ctx, subject, body, func(_ context.Context, subject string, body []byte) (*nats.Msg, error) {
+		longer, cancel := context.WithTimeout(ctx, wait+a.Timeout())
+		defer cancel()
+		return a.exchange(longer, subject, body)
+	})
+	if err != nil {
+		return err
+	}
+	return DecodeReply(m.Data, reply)
 }
 
 // call is send for a request with a JSON reply, which it decodes. It leaves a server that is cut off; see reroute.

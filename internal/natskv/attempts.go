@@ -20,6 +20,7 @@ type Attempts struct {
 	pingTimeout time.Duration // after the first interval, for a server that may hang
 	patience    time.Duration // with a server that answers pings
 	failing     time.Time     // since when requests have failed on the current server; zero after a success
+	repeated    bool
 }
 
 // Attempts returns the policy for requests that must succeed within ttl.
@@ -46,6 +47,9 @@ func (a *Attempts) Do(ctx context.Context, fn func(context.Context) error) error
 	}
 	return err
 }
+
+// Repeated reports whether any request was sent more than once.
+func (a *Attempts) Repeated() bool { return a.repeated }
 
 // persistent records that an attempt is failing, and reports whether failures have outlasted the patience.
 func (a *Attempts) persistent(at attempt) bool {
@@ -85,6 +89,7 @@ func (a *Attempts) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) 
 			}
 			return r.reply, r.err
 		case <-again.C:
+			a.repeated = true
 			running.Go(send)
 			if !checking {
 				checking = true

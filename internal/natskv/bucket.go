@@ -94,6 +94,9 @@ func (a API) open(ctx context.Context, name string, exchange func(context.Contex
 // Reopen returns the bucket with its current Info.
 func (b *Bucket) Reopen(ctx context.Context) (*Bucket, error) { return Open(ctx, b.js, b.Name) }
 
+// ReportsEpoch reports whether the server is cleat 0.5 or later.
+func (b *Bucket) ReportsEpoch() bool { return b.reportsHistory }
+
 // API returns the API through which the bucket was opened.
 func (b *Bucket) API() API { return b.js }
 

@@ -2,6 +2,7 @@ package natskv
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -43,6 +44,21 @@ func (a API) RenewLease(ctx context.Context, bucket, id string) (api.LeaseInfo, 
 	var reply api.LeaseResponse
 	err := a.leaseRequest(ctx, "RENEW", bucket, id, nil, &reply)
 	return reply.LeaseInfo, err
+}
+
+// RenewLocks renews the leases of contenders, and returns their states in the same order. If the bucket is gone, all
+// are lost.
+func (a API) RenewLocks(ctx context.Context, bucket string, contenders []api.LockContender) (reply api.LockRenewResponse, _ error) {
+	switch err := a.Request(ctx, api.LockSubject+"RENEW."+bucket, api.LockRenewRequest{Locks: contenders}, &reply); {
+	case LeaseEnded(err):
+		reply.Locks = slices.Repeat([]api.LockStatus{{State: api.LockLost}}, len(contenders))
+	case err != nil:
+		return reply, err
+	case len(reply.Locks) != len(contenders):
+		return reply, jetstream.ErrInvalidJetStreamResponse
+	}
+	a.conn.committed.Store(new(time.Now()))
+	return reply, nil
 }
 
 // KeepLease renews a lease at an interval until ctx is done, the server refuses a renewal, or the connection is closed.

@@ -46,8 +46,8 @@ func openFrom(t *testing.T, s *process.Server, bucket string, options ...cleatkv
 	return b
 }
 
-// contendInProcess adds contenders to TestLocks that share one connection: three for the lock of the commands, and two
-// for each of many other locks.
+// contendInProcess adds contenders to TestLocks that share one connection: some for the lock of the commands, with the
+// options of the manual's examples, and two for each of many other locks.
 func contendInProcess(ctx context.Context, t *testing.T, group *sync.WaitGroup, servers []*process.Server, journal string) {
 	b := openFrom(t, servers[0], "locks", cleatkv.SwitchServers())
 	file, err := os.OpenFile(journal, os.O_WRONLY|os.O_APPEND, 0)
@@ -59,10 +59,10 @@ func contendInProcess(ctx context.Context, t *testing.T, group *sync.WaitGroup, 
 			t.Fail()
 		}
 	})
-	contend := func(key string, work func(*cleatkv.Lock)) {
+	contend := func(key string, work func(*cleatkv.Lock), options ...cleatkv.HoldOption) {
 		group.Go(func() {
 			for ctx.Err() == nil {
-				if lock, err := b.Lock(ctx, key, cleatkv.TTL(lockTTL)); err == nil {
+				if lock, err := b.Lock(ctx, key, options...); err == nil {
 					work(lock)
 					_ = lock.Unlock() // A fault may have taken the lock.
 				} else if ctx.Err() == nil {
@@ -72,19 +72,19 @@ func contendInProcess(ctx context.Context, t *testing.T, group *sync.WaitGroup, 
 			}
 		})
 	}
-	for id := -3; id < 0; id++ { // In the journal, it stands for a process id.
+	for id := -effort.Pick(1, 3); id < 0; id++ { // In the journal, it stands for a process id.
 		contend("lock", func(lock *cleatkv.Lock) {
 			shared.Add(1)
 			write := func(tx *cleatkv.Tx) error { tx.Put("data", fmt.Append(nil, lock.Token())); return nil }
 			for i := 0; i < 3 && loop.Sleep(lock.Context(), 200*time.Millisecond); i++ {
-				fmt.Fprintln(file, lock.Token(), "work", id)
+				fmt.Fprintln(file, lock.Token(), "work", id, "cleatkv")
 				if b.Update(lock.Context(), write, lock.Fence()) == nil {
-					fmt.Fprintln(file, lock.Token(), 0, id)
+					fmt.Fprintln(file, lock.Token(), 0, id, "cleatkv")
 				}
 			}
 		})
 	}
-	for i := range *otherLocks {
+	for i := range effort.Pick(3, *otherLocks) {
 		var holder atomic.Pointer[cleatkv.Lock]
 		for range 2 {
 			contend(fmt.Sprint("other", i), func(lock *cleatkv.Lock) {
@@ -93,7 +93,7 @@ func contendInProcess(ctx context.Context, t *testing.T, group *sync.WaitGroup, 
 				}
 				others.Add(1)
 				loop.Sleep(lock.Context(), rand.N(2*lockTTL))
-			})
+			}, cleatkv.TTL(lockTTL))
 		}
 	}
 }
@@ -158,18 +158,22 @@ func (c *teller) awaitCount(t *testing.T, n int64) int64 {
 
 // TestTransfers moves amounts between keys with package cleatkv while each server in turn is killed, frozen and cut off.
 // Every view must balance at all times, every client must continue during the fault, and no transfer may be lost or
-// applied twice.
+// applied twice. The short form kills the leader of three servers.
 func TestTransfers(t *testing.T) {
-	effort.Long(t)
-	for _, n := range []int{3, 5} {
+	for _, n := range effort.Pick([]int{3}, []int{3, 5}) {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			servers, network := process.NewNetworkedCluster(t, n, "")
+			servers, network := startNetworked(t, n, "")
 			js, err := jetstream.New(servers[0].Connect(t))
 			must(t, err)
 			untilDone(t, "create the bucket", func(ctx context.Context) error {
 				_, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "bank", Replicas: n})
 				return err
 			})
+			if testing.Short() {
+				leader := servers[untilLeader(t, servers, "bank")]
+				transferThrough(t, servers, leader.Kill, func() { must(t, leader.Start()) })
+				return
+			}
 			for i, s := range servers {
 				signal := func(sig syscall.Signal) func() { return func() { signalAll([]int{s.Pid()}, sig) } }
 				for name, fault := range map[string][2]func(){

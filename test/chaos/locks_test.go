@@ -3,6 +3,7 @@
 package chaos
 
 import (
+	"bytes"
 	"context"
 	"flag"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -19,25 +21,27 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 var (
-	contendFor = flag.Duration("contend", 5*time.Minute, "how long the contenders of TestLocks run")
-	released   = flag.String("released", "", "an earlier release that runs half of the contenders of TestLocks; holders are then not paused")
+	contendFor   = flag.Duration("contend", 5*time.Minute, "how long the contenders of TestLocks run")
+	released     = flag.String("released", "", "an earlier release that runs half of the contenders of TestLocks; holders are then not paused")
+	upgradeLocks = flag.Bool("upgrade-locks", false, "TestLocks starts with servers of -released, and upgrades them one by one")
 )
 
 const (
-	lockContenders = 8
-	lockTTL        = 3 * time.Second
+	lockTTL = 3 * time.Second
 
-	// criticalSection appends "TOKEN EVENT PID" lines to a shared file, whose order is therefore the true one. PID is that
+	// criticalSection appends "TOKEN EVENT PID KIND" lines to a shared file, whose order is therefore the true one. PID is that
 	// of cleat lock. The other event is the exit code of a fenced write.
 	criticalSection = `for i in 1 2 3; do
-		echo "$CLEAT_FENCING_TOKEN work $HOLDER" >>"$JOURNAL"
+		echo "$CLEAT_FENCING_TOKEN work $HOLDER $KIND" >>"$JOURNAL"
 		printf 'check lock %s\nput data %s\n' $CLEAT_FENCING_TOKEN $CLEAT_FENCING_TOKEN | "$CLEAT" kv txn locks >/dev/null 2>&1
-		echo "$CLEAT_FENCING_TOKEN $? $HOLDER" >>"$JOURNAL"
+		echo "$CLEAT_FENCING_TOKEN $? $HOLDER $KIND" >>"$JOURNAL"
 		sleep 0.2
 	done`
 )
@@ -46,6 +50,7 @@ type journalLine struct {
 	token uint64
 	event string
 	pid   int
+	kind  string
 }
 
 func readJournal(t *testing.T, path string) (lines []journalLine) {
@@ -53,7 +58,7 @@ func readJournal(t *testing.T, path string) (lines []journalLine) {
 	must(t, err)
 	for line := range strings.Lines(string(text)) {
 		var l journalLine
-		if _, err := fmt.Sscanln(line, &l.token, &l.event, &l.pid); err == nil && strings.HasSuffix(line, "\n") {
+		if _, err := fmt.Sscanln(line, &l.token, &l.event, &l.pid, &l.kind); err == nil && strings.HasSuffix(line, "\n") {
 			lines = append(lines, l)
 		}
 	}
@@ -81,91 +86,172 @@ func signalAll(pids []int, sig syscall.Signal) {
 	}
 }
 
-// TestLocks has eight processes of cleat lock contend with package cleatkv while holders are killed and paused,
-// and leaders are killed. Two critical sections may overlap only if the older token is refused, and never if no
-// holder is paused.
+// contest is a cluster with several kinds of contender for one lock.
+type contest struct {
+	*process.Cluster
+	t          *testing.T
+	journal    string
+	kinds      []string
+	contenders sync.WaitGroup
+	running    sync.Map // process ids of the contenders
+}
+
+// TestLocks has cleat lock, package cleatkv and the manual's JavaScript contend while holders are killed and paused, and
+// leaders are killed. Two critical sections may overlap only if the older token is refused, and no kind of contender may
+// starve.
 func TestLocks(t *testing.T) {
-	effort.Long(t)
 	command, err := process.Command()
 	must(t, err)
-	f := &fleet{t: t, servers: process.NewCluster(t, 3, "")}
-	js, err := jetstream.New(f.servers[0].Connect(t))
+	options := process.Options{Profile: process.Anonymous}
+	if *upgradeLocks {
+		options.Command = []string{*released, "server"}
+	}
+	c := &contest{Cluster: process.Start(t, options), t: t, journal: filepath.Join(t.TempDir(), "journal"), kinds: []string{"cleatkv"}}
+	must(t, os.WriteFile(c.journal, nil, 0o600))
+	js, err := jetstream.New(c.Servers[0].Connect(t))
 	must(t, err)
 	untilDone(t, "create the bucket", func(ctx context.Context) error {
 		_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "KV_locks", Subjects: []string{"$KV.locks.>"}, Replicas: 3,
 			MaxMsgsPerSubject: 1 << 20, AllowDirect: true, AllowRollup: true, AllowAtomicPublish: true})
 		return err
 	})
-	journal := filepath.Join(t.TempDir(), "journal")
-	must(t, os.WriteFile(journal, nil, 0o600))
 
-	ctx, cancel := context.WithTimeout(t.Context(), *contendFor)
-	var contenders sync.WaitGroup
-	var running sync.Map // process ids of cleat lock
-	defer contenders.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer c.contenders.Wait()
 	defer cancel()
-	for i := range lockContenders {
-		// The critical section is a grandchild in its own process group, which earlier releases cannot stop.
-		exe, job := command[0], []string{"sh", "-c", `timeout 60 sh -c "$0"; :`, criticalSection}
+	for i := range effort.Pick(1, 8) {
+		// The critical section is a grandchild in its own process group, which the earliest releases cannot stop.
+		kind, exe, job := "command", command[0], []string{"sh", "-c", `timeout 60 sh -c "$0"; :`, criticalSection}
 		if *released != "" && i%2 == 0 {
-			exe, job = *released, []string{"sh", "-c", criticalSection}
+			kind, exe, job = "released", *released, []string{"sh", "-c", criticalSection}
 		}
-		args := append([]string{"-c", `HOLDER=$$ exec "$0" "$@"`, exe, "lock", "locks", "lock", "--ttl", lockTTL.String(), "--"}, job...)
-		contenders.Go(func() {
-			for ctx.Err() == nil {
-				cmd := exec.CommandContext(ctx, "sh", args...)
-				cmd.Env = append(os.Environ(), "NATS_URL="+urlsOf(f.servers), "CLEAT="+command[0], "JOURNAL="+journal)
-				if cmd.Start() == nil {
-					running.Store(cmd.Process.Pid, true)
-					_ = cmd.Wait() // A contender that is killed or loses the lock fails.
-					running.Delete(cmd.Process.Pid)
-				}
-				time.Sleep(100 * time.Millisecond)
-			}
-		})
+		c.contend(ctx, kind, append([]string{exe, "lock", "locks", "lock", "--ttl", lockTTL.String(), "--"}, job...)...)
 	}
-
-	contendInProcess(ctx, t, &contenders, f.servers, journal)
-
+	contendInProcess(ctx, t, &c.contenders, c.Servers, c.journal)
+	if *upgradeLocks {
+		for _, s := range c.Servers {
+			c.awaitTurns()
+			s.Command = command
+			must(t, s.Restart())
+			wait.For(t, "the health of "+s.Name, s.Healthy)
+		}
+	}
+	c.contend(ctx, "JavaScript", "node", manualContender(t)) // It has no fallback, so its turn proves the upgrade.
+	c.awaitTurns()
+	c.killLeader()
+	wait.True(t, "a holder to kill", func() bool { return c.disturbHolder(killHolder) })
 	faults := map[string]int{}
-	for ctx.Err() == nil {
-		time.Sleep(time.Second + rand.N(4*time.Second))
-		lines := readJournal(t, journal)
-		if len(lines) == 0 {
-			continue
+	for end := time.Now().Add(effort.Pick(0, *contendFor)); time.Now().Before(end); time.Sleep(time.Second + rand.N(4*time.Second)) {
+		fault := []string{killHolder, pauseHolder, pauseHost}[rand.N(3)]
+		if *released != "" {
+			fault = killHolder
 		}
-		holder := lines[len(lines)-1].pid
-		_, alive := running.Load(holder)
-		switch fault := rand.IntN(4); {
-		case fault == 0:
-			leader := f.servers[untilLeader(t, f.servers, "locks")]
-			leader.Kill()
-			time.Sleep(rand.N(2 * time.Second))
-			must(t, leader.Start())
+		if rand.N(4) == 0 {
+			c.killLeader()
 			faults["leader killed"]++
-		case !alive:
-		case fault == 1, *released != "":
-			signalAll([]int{holder}, syscall.SIGKILL)
-			faults["holder killed"]++
-		default:
-			paused, name := []int{holder}, "holder paused"
-			if fault == 3 { // As when its VM is suspended: the watchdog cannot stop the command either.
-				paused, name = family(holder), "holder and command paused"
-			}
-			signalAll(paused, syscall.SIGSTOP)
-			time.Sleep(lockTTL/2 + rand.N(2*lockTTL))
-			if len(paused) > 1 { // The command gets a head start, so that it acts on its stale token.
-				signalAll(commandOf(paused), syscall.SIGCONT)
-				time.Sleep(time.Second)
-			}
-			signalAll(paused, syscall.SIGCONT)
-			faults[name]++
+		} else if c.disturbHolder(fault) {
+			faults[fault]++
 		}
 	}
-	contenders.Wait()
-	t.Logf("faults: %v", faults)
-	judgeJournal(t, readJournal(t, journal))
-	judgeFencedWrites(t, f.servers[0])
+	c.awaitTurns()
+	cancel()
+	c.contenders.Wait()
+	t.Logf("random faults: %v", faults)
+	judgeJournal(t, readJournal(t, c.journal))
+	judgeFencedWrites(t, c.Servers[0])
+}
+
+// manualContender assembles a program from the manual's JavaScript, and returns its path.
+func manualContender(t *testing.T) string {
+	dir := t.TempDir()
+	driver, err := os.ReadFile("testdata/contender.mjs")
+	must(t, err)
+	for name, text := range map[string]string{
+		"lock.mjs":   fromManual(t, "(?s)```js lock.mjs\n(.*?)```"),
+		"fenced.mjs": fromManual(t, "(?s)```js fenced.mjs\n(.*?)```"),
+		"main.mjs":   fromManual(t, "(?s)```js invoice.mjs\n(.*?)await withLock") + string(driver),
+	} {
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	root, err := process.Root()
+	must(t, err)
+	must(t, os.Symlink(filepath.Join(root, "compat/js/node_modules"), filepath.Join(dir, "node_modules")))
+	return filepath.Join(dir, "main.mjs")
+}
+
+// contend runs a contender again and again until ctx ends.
+func (c *contest) contend(ctx context.Context, kind string, args ...string) {
+	command, err := process.Command()
+	must(c.t, err)
+	c.kinds = append(c.kinds, kind)
+	env := append(os.Environ(), "XDG_CONFIG_HOME="+c.Dir, "NATS_URL="+c.URLs(0), "CLEAT="+command[0], "JOURNAL="+c.journal, "KIND="+kind)
+	c.contenders.Go(func() {
+		for loop.Sleep(ctx, 100*time.Millisecond) {
+			cmd := exec.CommandContext(ctx, "sh", append([]string{"-c", `HOLDER=$$ exec "$0" "$@"`}, args...)...)
+			// With a pipe, Wait also waits for the job of a killed contender, which could still write to the journal.
+			var output bytes.Buffer
+			if cmd.Env, cmd.Stderr, cmd.WaitDelay = env, &output, wait.Timeout; cmd.Start() != nil {
+				continue
+			}
+			c.running.Store(cmd.Process.Pid, true)
+			if cmd.Wait() != nil && cmd.ProcessState.ExitCode() == 1 { // A lost lock has other codes.
+				c.t.Logf("%s: %s", kind, &output)
+			}
+			c.running.Delete(cmd.Process.Pid)
+		}
+	})
+}
+
+// awaitTurns waits until every kind of contender has made another fenced write.
+func (c *contest) awaitTurns() {
+	before := len(readJournal(c.t, c.journal))
+	for _, kind := range c.kinds {
+		wait.Within(c.t, 2*wait.Timeout, "a turn of "+kind, wait.Holds(func() bool {
+			return slices.ContainsFunc(readJournal(c.t, c.journal)[before:], func(l journalLine) bool { return l.kind == kind && l.event == "0" })
+		}))
+	}
+}
+
+func (c *contest) killLeader() {
+	leader := c.Servers[untilLeader(c.t, c.Servers, "locks")]
+	leader.Kill()
+	time.Sleep(rand.N(2 * time.Second))
+	must(c.t, leader.Start())
+}
+
+// The faults of a holder.
+const (
+	killHolder  = "holder killed"
+	pauseHolder = "holder paused"
+	pauseHost   = "holder and command paused" // as in a suspended VM, where the watchdog cannot stop the command either
+)
+
+// disturbHolder injects a fault into the latest holder, if that is a running process. The short test spares JavaScript,
+// whose TTL is long.
+func (c *contest) disturbHolder(fault string) bool {
+	lines := readJournal(c.t, c.journal)
+	holder := lines[len(lines)-1]
+	if _, alive := c.running.Load(holder.pid); !alive || testing.Short() && holder.kind == "JavaScript" {
+		return false
+	}
+	pids := []int{holder.pid}
+	switch fault {
+	case killHolder:
+		signalAll(pids, syscall.SIGKILL)
+		return true
+	case pauseHost:
+		pids = family(holder.pid)
+	}
+	signalAll(pids, syscall.SIGSTOP)
+	if time.Sleep(lockTTL/2 + rand.N(2*lockTTL)); holder.kind == "JavaScript" {
+		time.Sleep(2 * lockTTL)
+	}
+	if len(pids) > 1 { // The command gets a head start, so that it acts on its stale token.
+		signalAll(commandOf(pids), syscall.SIGCONT)
+		time.Sleep(time.Second)
+	}
+	signalAll(pids, syscall.SIGCONT)
+	return true
 }
 
 // commandOf returns the processes of the critical section, without cleat lock and its watchdog.
@@ -182,10 +268,13 @@ func commandOf(pids []int) []int {
 func judgeJournal(t *testing.T, lines []journalLine) {
 	var newest uint64
 	var refused int
+	turns := map[string]int{}
 	holders, stale, overlapped := map[uint64]int{}, map[uint64]bool{}, map[uint64]bool{}
 	for _, l := range lines {
 		if pid, ok := holders[l.token]; ok && pid != l.pid {
 			t.Errorf("processes %d and %d both got token %d", pid, l.pid, l.token)
+		} else if !ok {
+			turns[l.kind]++
 		}
 		holders[l.token], newest = l.pid, max(newest, l.token)
 		if l.token < newest {
@@ -200,11 +289,11 @@ func judgeJournal(t *testing.T, lines []journalLine) {
 			refused++
 		}
 	}
-	t.Logf("%d critical sections; %d overlapped a later one, and %d writes with their tokens were refused", len(holders), len(overlapped), refused)
+	t.Logf("critical sections: %v; %d overlapped a later one, and %d writes with their tokens were refused", turns, len(overlapped), refused)
 	if *released != "" && len(overlapped) > 0 {
 		t.Error("critical sections overlapped")
 	}
-	if len(holders) < int(*contendFor/(10*lockTTL)) {
+	if !testing.Short() && len(holders) < int(*contendFor/(10*lockTTL)) {
 		t.Error("the lock hardly changed hands")
 	}
 }

@@ -90,8 +90,9 @@ func (c Client) Leases(ctx context.Context, bucket string) ([]api.LeaseInfo, err
 	return leases, explainLease(err, bucket)
 }
 
-// Lock acquires a lock, which works without the permissions for leases and for its queue.
+// Lock acquires a lock, which works without the permissions for lock requests, for leases and for its queue.
 func (c Client) Lock(ctx context.Context, o lock.Options) (*lock.Lock, error) {
+	c.Tolerate(api.LockSubject)
 	c.Tolerate(natskv.LeaseSubject)
 	c.Tolerate(kv.LockQueueSuffix)
 	return lock.Acquire(ctx, c.API(), o)

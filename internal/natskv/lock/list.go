@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
@@ -40,10 +41,14 @@ func List(ctx context.Context, js natskv.API, bucket string) ([]Info, error) {
 	if err != nil {
 		return nil, err
 	}
+	waiters, err := waitersOnServer(ctx, b)
+	if err != nil {
+		return nil, err
+	}
 	var locks []Info
 	for _, key := range slices.Sorted(maps.Keys(held)) {
 		e := held[key]
-		l := Info{Key: key, Leader: Leader{string(e.Value), e.Revision}, Since: e.Created, Lease: leaseOf(e), Waiters: []string{}}
+		l := Info{Key: key, Leader: Leader{string(e.Value), e.Revision}, Since: e.Created, Lease: leaseOf(e), Waiters: append([]string{}, waiters[key]...)}
 		if c := claimOf(e); c.id != "" {
 			if g := helpers[key+guardSuffix]; g != nil && b.Info.TimeStamp.Sub(g.Created) > c.ttl {
 				continue // The holder has stopped renewing, and nothing deletes an unleased key.
@@ -58,4 +63,21 @@ func List(ctx context.Context, js natskv.API, bucket string) ([]Info, error) {
 		locks = append(locks, l)
 	}
 	return locks, nil
+}
+
+// waitersOnServer returns the first waiters of each lock whose queue the server keeps.
+func waitersOnServer(ctx context.Context, b *natskv.Bucket) (map[string][]string, error) {
+	waiters := map[string][]string{}
+	for req, more := (api.LockListRequest{}), b.ReportsEpoch(); more; more = req.After != "" {
+		var page api.LockListResponse
+		err := b.API().Extension(ctx, api.LockSubject+"LIST."+b.Name+".>", b.Info.Config.Name, req, &page)
+		if err != nil && !declined(err) {
+			return nil, err
+		}
+		for _, l := range page.Locks {
+			waiters[l.Key] = l.Waiters
+		}
+		req.After = page.Next
+	}
+	return waiters, nil
 }

@@ -92,7 +92,8 @@ type state struct {
 	bucket                *natskv.Bucket
 	key                   string
 	value, guard, waiters sighting
-	interrupted           bool // a watch was interrupted since the last refresh
+	interrupted           bool             // a watch was interrupted since the last refresh
+	unanswered            map[string]write // by key, the last write if its outcome is unknown
 
 	history    string        // the id of the bucket's history
 	rewound    time.Time     // when a new history may have dropped the keys of a running holder
@@ -103,9 +104,15 @@ type state struct {
 	stop    func()
 }
 
+// write is a compare-and-swap.
+type write struct {
+	entry    *natskv.Entry
+	expected uint64
+}
+
 // newState reads a lock's keys and starts to watch them. The caller must call stop.
 func newState(ctx context.Context, b *natskv.Bucket, key string) (*state, error) {
-	s := &state{bucket: b, key: key, history: b.History.ID, changes: make(chan *natskv.Entry), denied: make(chan error, 1)}
+	s := &state{bucket: b, key: key, history: b.History.ID, unanswered: map[string]write{}, changes: make(chan *natskv.Entry), denied: make(chan error, 1)}
 	if h := b.History; h.Cause == api.CauseMemoryLost { // The other causes involve an operator, and outlast a TTL.
 		s.rewound = time.Now().Add(-max(0, b.Info.TimeStamp.Sub(h.Time)))
 	}
@@ -164,13 +171,16 @@ func (s *state) see(e *natskv.Entry) {
 	}
 }
 
-// refresh rereads all keys. It is needed after an interruption, because a new history may have lower revisions.
+// refresh rereads all keys. It is needed after an interruption, because a new epoch may have lower revisions. It checks
+// the epoch last, so that the keys of a new one are never taken for a release.
 func (s *state) refresh(ctx context.Context) error {
-	err := s.checkHistory(ctx)
+	s.rewoundTTL = max(s.rewoundTTL, s.currentGuard().TTL)
+	err := s.readAll(ctx)
 	if err == nil {
-		err = s.readAll(ctx)
+		err = s.checkHistory(ctx)
 	}
-	s.interrupted = s.interrupted && err != nil
+	err = s.bucket.Resolve(ctx, err)
+	s.interrupted = err != nil
 	return err
 }
 
@@ -209,17 +219,44 @@ func (s *state) read(ctx context.Context, keys ...string) error {
 // swap writes an entry with compare-and-swap on the last revision seen for its key. After a conflict it rereads the
 // key.
 func (s *state) swap(ctx context.Context, e *natskv.Entry) error {
-	revision, err := s.bucket.Write(ctx, e, &s.slot(e.Key).Revision)
-	if natskv.Conflict(err) {
+	return s.send(ctx, write{e, s.slot(e.Key).Revision})
+}
+
+func (s *state) send(ctx context.Context, w write) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	e := w.entry
+	revision, err := s.bucket.Write(ctx, e, &w.expected)
+	switch {
+	case err == nil:
+		e.Revision = revision
+		s.see(e)
+	case natskv.Conflict(err):
 		if err := s.read(ctx, e.Key); err != nil {
 			return err
 		}
+	case !natskv.Rejected(err):
+		s.unanswered[e.Key] = w
+		return err
+	default:
+		return err
 	}
-	if err == nil {
-		e.Revision = revision
-		s.see(e)
-	}
+	delete(s.unanswered, e.Key)
 	return err
+}
+
+// settle learns the outcome of the writes that were canceled or timed out, so that they can be undone. A read could
+// overtake such a write, so settle repeats it: at most one of the two is stored.
+func (s *state) settle(ctx context.Context) error {
+	for _, key := range []string{s.key + guardSuffix, s.key, s.key + queueSuffix} {
+		if w, ok := s.unanswered[key]; ok {
+			if err := s.send(ctx, w); err != nil && !natskv.Refused(err) {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // swapMarker compare-and-swaps the guard or the queue, which are stored as delete markers with a JSON body.

@@ -28,8 +28,7 @@ func (c *contender) obtainLease(ctx context.Context) (err error) {
 	}
 	if c.lease.id == "" {
 		var granted api.LeaseInfo
-		ttl := (c.TTL + time.Second - 1).Truncate(time.Second)
-		granted, err = c.js.GrantLease(ctx, c.Bucket, ttl)
+		granted, err = c.js.GrantLease(ctx, c.Bucket, c.leaseTTL())
 		c.lease.id = granted.ID
 	}
 	if err == nil {
