@@ -27,6 +27,7 @@ type cluster struct {
 	// Addresses by server. Other servers reach a peer port through advertised, which is a proxy if the workload has a delay.
 	clients, peers, advertised []string
 	profiling                  []string // nil unless the servers are profiled
+	monitors                   []string // nil unless the workload is monitored
 
 	proxies []net.Listener
 	servers []server
@@ -34,7 +35,7 @@ type cluster struct {
 
 func startCluster(s *system, w *workload, dir string, profiled bool) (_ *cluster, err error) {
 	n := w.servers
-	addrs, err := freeAddresses(4 * n)
+	addrs, err := freeAddresses(5 * n)
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +56,10 @@ func startCluster(s *system, w *workload, dir string, profiled bool) (_ *cluster
 		}
 	}
 	if profiled {
-		c.profiling = addrs[3*n:]
+		c.profiling = addrs[3*n : 4*n]
+	}
+	if w.monitored {
+		c.monitors = addrs[4*n:]
 	}
 	if w.secure {
 		if c.tls, err = writeCertificate(dir); err != nil {
@@ -103,6 +107,9 @@ func (c *cluster) natsConfig(i int) string {
 			certificate, adminUser, password, appUser, grants)
 	}
 	config := fmt.Sprintf("server_name: n%d\nlisten: %q\njetstream { store_dir: \"n%[1]d\"%[3]s }\n%[4]s", i, c.clients[i], fsync, security)
+	if c.monitors != nil {
+		config += fmt.Sprintf("http: %q\n", c.monitors[i])
+	}
 	if c.profiling != nil {
 		_, port, _ := strings.Cut(c.profiling[i], ":")
 		config += "prof_port: " + port + "\n"

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"context"
 	"sync/atomic"
 	"time"
 )
@@ -23,6 +24,9 @@ type driver interface {
 	// list reads all keys, with or without their values, and returns their number.
 	list(values bool) (int, error)
 	probe(server int) (probe, error)
+	coordinator(ctx context.Context, server int) (coordinator, error)
+	// consumers counts the bucket's consumers, or the watchers on the busiest etcd server.
+	consumers() (float64, error)
 	close()
 }
 

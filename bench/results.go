@@ -73,7 +73,7 @@ func (r *results) markdown(t table, systems []*system, spread bool) string {
 				b.WriteString(" not measured |")
 				continue
 			}
-			b.WriteString(" " + r.cell(r.of(row, s), measured > 1 && s == best, spread) + " |")
+			b.WriteString(" " + r.cell(r.of(row, s), measured > 1 && r.ties(row, s, best), spread) + " |")
 		}
 		b.WriteString("\n")
 	}
@@ -90,6 +90,11 @@ func (r *results) best(row row, systems []*system) (best *system, measured int) 
 		}
 	}
 	return best, measured
+}
+
+// ties reports whether a system shows the same figure as the best one.
+func (r *results) ties(row row, s, best *system) bool {
+	return len(r.of(row, s)) > 0 && figure(median(r.of(row, s))) == figure(median(r.of(row, best)))
 }
 
 func (r *results) cell(samples []float64, bold, spread bool) string {
@@ -131,7 +136,7 @@ func (r *results) report() string {
 		for _, row := range t.rows {
 			var ratios []string
 			for _, s := range r.systems[1:] {
-				if ours, theirs := r.of(row, r.systems[0]), r.of(row, s); len(ours) > 0 && len(theirs) > 0 {
+				if ours, theirs := r.of(row, r.systems[0]), r.of(row, s); len(ours) > 0 && len(theirs) > 0 && median(theirs) != 0 {
 					ratios = append(ratios, fmt.Sprintf("%.2fx %s", median(ours)/median(theirs), s.name))
 				}
 			}

@@ -22,6 +22,10 @@ const (
 	memory                   // resident MiB of all servers
 	wait                     // ms
 	memoryEach               // KiB of all servers per client
+
+	requests   // per operation
+	logEntries // per operation
+	consumers
 )
 
 type metrics map[metric]float64

@@ -29,6 +29,7 @@ type workload struct {
 	servers    int
 	rtt        time.Duration     // added between servers
 	secure     bool              // TLS and passwords; on cleat also grants
+	monitored  bool              // the steps read the servers' metrics
 	bucket     map[string]string // cleat's bucket settings
 	keys       int               // loaded before the first step
 	overwrites int               // of those keys, at random, before the first step
@@ -60,6 +61,11 @@ var suite = []*workload{
 	{name: "disk", servers: 3, steps: []step{{"once", diskFloor(false)}, {"twice", diskFloor(true)}}, without: append([]kind{baseline}, peers...)},
 	{name: "watch", servers: 3, steps: []step{{"fan-out", fanOut(100, 1000)}, {"failover", failover}}},
 	{name: "get", servers: 3, keys: keySpace, steps: []step{{"get-1", gets(1)}, get64, {"list", listing(false)}, {"values", listing(true)}}},
+	{name: "locks-transactions", servers: 3, monitored: true, without: []kind{natsDefault, natsFsync},
+		steps: []step{{"update", coordinated(1, transactions)}, {"read", coordinated(2, consistentReads)}}},
+	// On a release before 0.6, the fallback needs minutes to serve 200 contenders.
+	{name: "locks", servers: 3, monitored: true, keys: 1000, without: []kind{baseline, natsDefault, natsFsync}, steps: []step{
+		{"lock", lockAndUnlock}, {"handover-16", handovers(16)}, {"handover-200", handovers(200)}, {"idle", coordinated(1, idleLocks)}}},
 	{name: "zones", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64, put64}},
 	{name: "zones-read-leases", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64},
 		bucket: map[string]string{"cleat.reads": "lease"}, without: peers},
@@ -112,6 +118,8 @@ var (
 		{"Puts per second, 1 client", "put/put-1", rate, ""},
 		{"Gets per second, 64 clients", "get/get-64", rate, ""},
 		{"Gets per second, 2 ms between servers", "zones/get-64", rate, ""},
+		{"Locks taken and released per second, 1 client", "locks/lock", rate, ""},
+		{"Lock handovers per second, 200 contenders", "locks/handover-200", rate, ""},
 		{"Pause when the leader is killed, ms", "watch/failover", wait, ""},
 		{"Memory under puts from 64 clients, MiB", "put/put-64", memory, ""},
 	}}
@@ -128,6 +136,18 @@ var (
 			{"Memory under puts from 64 clients, MiB", "put/put-64", memory, ""},
 			{"Memory under pipelined puts, MiB", "put/pipelined", memory, ""},
 			{"Memory of one server with 100,000 keys, MiB", "keys/restart", memory, ""},
+		}},
+		{"locks", []row{
+			{"Lock and unlock: requests", "locks/lock", requests, ""},
+			{"Lock and unlock: log entries", "locks/lock", logEntries, ""},
+			{"Lock and unlock per second", "locks/lock", rate, ""},
+			{"Handovers per second, 16 contenders", "locks/handover-16", rate, ""},
+			{"Handovers per second, 200 contenders", "locks/handover-200", rate, ""},
+			{"Log entries per handover, 200 contenders", "locks/handover-200", logEntries, ""},
+			{"1,000 idle locks: requests per second", "locks/idle", requests, ""},
+			{"1,000 idle locks: consumers or watchers", "locks/idle", consumers, ""},
+			{"Transactions of two keys per second", "locks-transactions/update", rate, ""},
+			{"Consistent reads of 100 keys per second, beside a writer", "locks-transactions/read", rate, ""},
 		}},
 		{"zones", []row{
 			{"Puts per second", "zones/put-64", rate, ""},
