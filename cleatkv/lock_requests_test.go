@@ -125,7 +125,7 @@ func TestLostLockRequestsAreRepeated(t *testing.T) {
 	r := newRig(t, "", jetstream.KeyValueConfig{})
 	var seen sync.Map
 	r.link.onWrite.Store(new(func(b []byte) bool {
-		subject := strings.Fields(string(b) + " -")[1]
+		subject := strings.Fields(string(b) + " - -")[1]
 		_, again := seen.LoadOrStore(subject, nil)
 		return strings.Contains(subject, "CLEAT.LOCK.") && !again
 	}))

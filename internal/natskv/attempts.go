@@ -2,10 +2,14 @@ package natskv
 
 import (
 	"context"
+	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Attempts sends the requests of a client that must reach a bucket's leader within a TTL. It is not safe for concurrent
@@ -20,6 +24,7 @@ type Attempts struct {
 	pingTimeout time.Duration // after the first interval, for a server that may hang
 	patience    time.Duration // with a server that answers pings
 	failing     time.Time     // since when requests have failed on the current server; zero after a success
+	failingOn   uint64        // that server, as the connection's count of reconnects
 	repeated    bool
 }
 
@@ -53,8 +58,8 @@ func (a *Attempts) Repeated() bool { return a.repeated }
 
 // persistent records that an attempt is failing, and reports whether failures have outlasted the patience.
 func (a *Attempts) persistent(at attempt) bool {
-	if a.failing.IsZero() {
-		a.failing = at.began
+	if a.failing.IsZero() || a.failingOn != at.reconnects {
+		a.failing, a.failingOn = at.began, at.reconnects
 	}
 	return time.Since(a.failing) >= a.patience
 }
@@ -69,15 +74,20 @@ func (a *Attempts) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) 
 		reply *nats.Msg
 		err   error
 	}
-	first, moved := make(chan result, 1), make(chan bool, 1)
+	first, moved := make(chan result, 1), make(chan struct{}, 1)
 	send := func() {
 		reply, err := a.conn.RequestMsgWithContext(ctx, m)
+		if errors.Is(err, nats.ErrDisconnected) {
+			loop.Wake(moved)
+			return
+		}
 		select {
 		case first <- result{reply, err}:
 		default:
 		}
 	}
-	at, checking := a.conn.attempt(a.pingTimeout), false
+	var checking atomic.Bool
+	at := a.conn.attempt(a.pingTimeout)
 	again := time.NewTicker(a.interval)
 	defer again.Stop()
 	running.Go(send)
@@ -91,14 +101,18 @@ func (a *Attempts) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) 
 		case <-again.C:
 			a.repeated = true
 			running.Go(send)
-			if !checking {
-				checking = true
-				persistent := a.persistent(at)
-				running.Go(func() { moved <- at.failover(ctx, context.DeadlineExceeded, persistent) })
+			if !checking.Swap(true) {
+				failing, persistent := at, a.persistent(at)
+				running.Go(func() {
+					defer checking.Store(false)
+					if failing.failover(ctx, context.DeadlineExceeded, persistent) {
+						loop.Wake(moved)
+					}
+				})
 			}
-		case ok := <-moved:
-			if checking = false; ok && a.conn.awaitReconnect(ctx) {
-				at, a.failing = a.conn.attempt(a.pingTimeout), time.Time{}
+		case <-moved:
+			if !a.conn.awaitReconnect(ctx) || at.moved() { // Without a connection, the copy fails with the reason.
+				at, a.repeated = a.conn.attempt(a.pingTimeout), true
 				running.Go(send)
 				again.Reset(a.interval)
 			}

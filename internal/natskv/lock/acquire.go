@@ -94,7 +94,7 @@ func (c *call) acquire(ctx context.Context, b *natskv.Bucket) (*Lock, error) {
 
 // declined reports whether the server has definitely refused a lock request that ordinary requests can replace.
 func declined(err error) bool {
-	return natskv.Classify(err) == natskv.ClassUnsupported || natskv.Denied(err)
+	return natskv.Classify(err) == natskv.ClassUnsupported || natskv.Denied(err) || natskv.HasCode(err, api.ErrLeaseLimit.ErrCode)
 }
 
 // until returns the end of the call's wait, or zero.
