@@ -63,24 +63,16 @@ type contender struct {
 	lease    lease // zero unless this contender has a lease
 }
 
-// open returns the state of a lock. It retries during a failover until a deadline, if that is not zero.
-func open(ctx context.Context, js natskv.API, bucket, key string, until time.Time, notify func(string)) (s *state, err error) {
-	if err := checkKey(key); err != nil {
-		return nil, err
-	}
-	err = whileOpening(ctx, js, bucket, until, notify, func() error {
-		b, err := openBucket(ctx, js, bucket)
+func (c *call) acquireByWriting(ctx context.Context) (*Lock, error) {
+	var s *state
+	err := whileOpening(ctx, c.js, c.Bucket, c.until(), c.Notify, func() error {
+		b, err := openBucket(ctx, c.js, c.Bucket)
 		if err == nil {
-			s, err = newState(ctx, b, key)
+			s, err = newState(ctx, b, c.Key)
 			err = b.Resolve(ctx, err)
 		}
 		return err
 	})
-	return s, err
-}
-
-func (c *call) acquireByWriting(ctx context.Context) (*Lock, error) {
-	s, err := open(ctx, c.js, c.Bucket, c.Key, c.until(), c.Notify)
 	if err != nil {
 		return nil, err
 	}

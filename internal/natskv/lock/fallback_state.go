@@ -100,7 +100,6 @@ type state struct {
 	rewoundTTL time.Duration // of the last holder known before that
 
 	changes chan *natskv.Entry // nil reports an interruption
-	denied  chan error         // the user may not watch the key; a contender then reads it once per TTL
 	stop    func()
 }
 
@@ -112,7 +111,7 @@ type write struct {
 
 // newState reads a lock's keys and starts to watch them. The caller must call stop.
 func newState(ctx context.Context, b *natskv.Bucket, key string) (*state, error) {
-	s := &state{bucket: b, key: key, history: b.History.ID, unanswered: map[string]write{}, changes: make(chan *natskv.Entry), denied: make(chan error, 1)}
+	s := &state{bucket: b, key: key, history: b.History.ID, unanswered: map[string]write{}, changes: make(chan *natskv.Entry)}
 	if h := b.History; h.Cause == api.CauseMemoryLost { // The other causes involve an operator, and outlast a TTL.
 		s.rewound = time.Now().Add(-max(0, b.Info.TimeStamp.Sub(h.Time)))
 	}
@@ -130,9 +129,6 @@ func newState(ctx context.Context, b *natskv.Bucket, key string) (*state, error)
 		watches.Go(func() {
 			failed := false
 			b.Follow(ctx, natskv.WatchOptions{Filter: filter}, func(e *natskv.Entry, err error) {
-				if filter == key && natskv.Denied(err) && len(s.denied) == 0 {
-					s.denied <- err
-				}
 				if e == nil { // Report an interruption when the next watch has delivered its initial values.
 					resumed := failed && err == nil
 					if failed = err != nil; !resumed {

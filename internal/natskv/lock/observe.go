@@ -3,7 +3,6 @@ package lock
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"sync"
 	"time"
 
@@ -24,8 +23,7 @@ func Observe(ctx context.Context, js natskv.API, bucket, key string, notify func
 		return err
 	}
 	var b *natskv.Bucket
-	retrying := func(err error) { notify(fmt.Sprintf("cannot open bucket %s yet, will retry: %v", bucket, err)) }
-	if err := js.Persist(ctx, time.Time{}, retrying, func() (err error) {
+	if err := whileOpening(ctx, js, bucket, time.Time{}, notify, func() (err error) {
 		b, err = openBucket(ctx, js, bucket)
 		return err
 	}); err != nil {
