@@ -22,7 +22,7 @@ func eachFile(t *testing.T, f func(path, text string), extensions ...string) {
 		if err != nil {
 			return err
 		}
-		if name := d.Name(); name == "node_modules" || name == ".git" || name == "bin" || name == "dist" {
+		if name := d.Name(); d.IsDir() && (name == "node_modules" || name == ".git" || name == "bin" || name == "dist") {
 			return fs.SkipDir
 		}
 		for _, extension := range extensions {
