@@ -48,8 +48,7 @@ const policy = `
 	wal < replica;
 	sys/durable < cluster/repair < cluster;
 	stream, cluster/meta < cluster/consistency < cluster;
-	storage/search < stream/changelog;
-	api, stream/changelog < stream/consumer;
+	api, storage/search < stream/changelog < stream/consumer;
 	stream/consumer, replica, kv < stream;
 	stream, kv < cluster/quota < cluster;
 	api, storage, replica < cluster/meta < cluster/bootstrap;
