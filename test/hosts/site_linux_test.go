@@ -197,8 +197,8 @@ func (s *site) follow(heading string) {
 func (s *site) reboot() {
 	s.Helper()
 	for _, host := range servers {
-		s.run(host, "touch /run/before-reboot; systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl reboot")
-		s.await(host, "test ! -e /run/before-reboot && systemctl is-active cleat && systemctl is-active cleat-backup")
+		s.control("reboot", host)
+		s.await(host, "systemctl is-active cleat && systemctl is-active cleat-backup")
 		s.awaitHealth()
 	}
 }
