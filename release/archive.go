@@ -29,6 +29,7 @@ func (r *release) files(p platform, licences []byte) ([]file, error) {
 		{filepath.Base(r.binary(p)), r.binary(p), 0o755},
 		{"LICENSE", filepath.Join(r.source, "LICENSE"), 0o644},
 		{"README.md", filepath.Join(r.source, "README.md"), 0o644},
+		{"CHANGELOG.md", filepath.Join(r.source, "CHANGELOG.md"), 0o644},
 	} {
 		data, err := os.ReadFile(f.from)
 		if err != nil {
