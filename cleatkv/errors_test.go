@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/cleatkv"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 func TestErrors(t *testing.T) {
@@ -52,7 +53,7 @@ func TestDenialsReachTheCallerAndTheApplication(t *testing.T) {
 	r.is(errorOf(b.Lock(r.ctx, "secret")), cleatkv.ErrDenied)
 	r.is(errorOf(b.View(r.ctx, "unwatched")), cleatkv.ErrDenied)
 	r.is(errorOf(collect(b.Observe(r.ctx, "unwatched"))), cleatkv.ErrDenied)
-	r.until("the application's handler has seen them", func() bool { return reported.Load() >= 10 })
+	wait.True(r, "the application's handler has seen them", func() bool { return reported.Load() >= 10 })
 	deaf := r.connect(nats.UserInfo("deaf", "p"), handler)
 	for range 2 {
 		r.is(errorOf(cleatkv.Open(r.ctx, deaf, "B")), cleatkv.ErrDenied)
@@ -63,7 +64,7 @@ func TestDenialsReachTheCallerAndTheApplication(t *testing.T) {
 	defer view.Close()
 	check(must(b.Lock(r.ctx, "lock")).Unlock())
 	check(b.Update(r.ctx, putting("open.a", "open.b")))
-	r.until("the view has both keys", func() bool { return view.Snapshot().Len() == 2 })
+	wait.True(r, "the view has both keys", func() bool { return view.Snapshot().Len() == 2 })
 	if keys := must(collect(b.Range(r.ctx, "open.*", cleatkv.RangeOptions{}))); len(keys) != 2 {
 		t.Errorf("the range is %v", keys)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatkv/cleat/cleatkv"
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/natskv/lock"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // withoutLockRequests configures a server on which contenders fall back to ordinary writes.
@@ -36,7 +37,7 @@ func bothWays(t *testing.T, test func(*rig)) {
 
 // awaitWaiters waits until the bucket's only lock has n waiters.
 func (r *rig) awaitWaiters(n int) {
-	r.until(fmt.Sprint(n, " contenders wait"), func() bool {
+	wait.True(r, fmt.Sprint(n, " contenders wait"), func() bool {
 		locks := must(lock.List(r.ctx, natskv.APIOf(r.js), "B"))
 		return len(locks) == 1 && len(locks[0].Waiters) == n
 	})
@@ -44,7 +45,7 @@ func (r *rig) awaitWaiters(n int) {
 
 func TestLockAndUnlockAreTwoRequests(t *testing.T) {
 	r := newRig(t, "", jetstream.KeyValueConfig{})
-	r.until("a pair takes two requests", func() bool { // A slow one takes more.
+	wait.True(r, "a pair takes two requests", func() bool { // A slow one takes more.
 		before := r.nc.Stats().OutMsgs
 		check(must(r.b.Lock(r.ctx, "lock")).Unlock())
 		return r.nc.Stats().OutMsgs == before+2
@@ -61,7 +62,7 @@ func TestRenewalsTravelTogether(t *testing.T) {
 		defer must(must(cleatkv.Open(r.ctx, r.js, "B")).Lock(r.ctx, fmt.Sprint("lock", i), forever)).Unlock()
 	}
 	renewals := must(r.nc.SubscribeSync("$JS.API.CLEAT.LOCK.RENEW.B"))
-	r.until("one request renews all locks", func() bool {
+	wait.True(r, "one request renews all locks", func() bool {
 		return bytes.Count(must(renewals.NextMsgWithContext(r.ctx)).Data, []byte(`"key"`)) == locks
 	})
 }

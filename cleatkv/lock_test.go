@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/cleatkv"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 func TestManyLocksOnOneConnection(t *testing.T) {
@@ -68,7 +69,7 @@ func TestDistantWaiterIsNotStarved(t *testing.T) {
 		}
 		check(lock.Unlock())
 	})
-	r.until("the distant waiter has queued", func() bool { return strings.Contains(r.queue(), "distant") })
+	wait.True(r, "the distant waiter has queued", func() bool { return strings.Contains(r.queue(), "distant") })
 	r.link.delay.Store(int64(250 * time.Millisecond))
 	check(first.Unlock())
 	<-ctx.Done()
@@ -80,9 +81,9 @@ func TestSkippedWaiterReturnsToTheFront(t *testing.T) {
 	next := make(chan *cleatkv.Lock)
 	go func() { next <- must(r.b.Campaign(r.ctx, "lock", "skipped")) }()
 	queued := func() bool { return strings.Contains(r.queue(), "skipped") }
-	r.until("the waiter has queued", queued)
+	wait.True(r, "the waiter has queued", queued)
 	must(r.js.PublishMsg(r.ctx, &nats.Msg{Subject: "$KV.B.lock._cleat.queue", Header: nats.Header{"KV-Operation": {"DEL"}}, Data: []byte(`["id later"]`)}))
-	if r.until("the waiter has queued again", queued); !strings.HasSuffix(r.queue(), `"id later"]`) {
+	if wait.True(r, "the waiter has queued again", queued); !strings.HasSuffix(r.queue(), `"id later"]`) {
 		t.Errorf("the queue is %s", r.queue())
 	}
 	check(holder.Unlock())
@@ -105,7 +106,7 @@ func TestFenceRejectsAFormerHolder(t *testing.T) {
 			waiting, cancel := context.WithCancel(r.ctx)
 			lock := must(r.b.Lock(waiting, "lock"))
 			cancel()
-			r.until("the holder rewrites its key", func() bool {
+			wait.True(r, "the holder rewrites its key", func() bool {
 				return maxAge == 0 || must(r.kv.Get(r.ctx, "lock")).Revision() > lock.Token()
 			})
 			check(r.b.Update(lock.Context(), putting("early"), lock.Fence()))
@@ -131,7 +132,7 @@ func TestContextsEndBeforeTheLease(t *testing.T) {
 	check(errors.Join(lock.Context().Err(), lease.Context().Err()))
 	r.disconnect()
 	for key, ctx := range map[string]context.Context{"lock": lock.Context(), "leased": lease.Context()} {
-		r.until(key+" expires", func() bool { return r.get(key) == "" })
+		wait.True(r, key+" expires", func() bool { return r.get(key) == "" })
 		select {
 		case <-ctx.Done():
 		default:
@@ -188,19 +189,19 @@ func TestRegistrationIsRepeated(t *testing.T) {
 		func() { check(r.kv.Delete(r.ctx, "m")) },
 		func() {
 			r.disconnect()
-			r.until("the key expires", func() bool { return r.get("m") == "" && errors.Is(first.Err(), cleatkv.ErrUnavailable) })
+			wait.True(r, "the key expires", func() bool { return r.get("m") == "" && errors.Is(first.Err(), cleatkv.ErrUnavailable) })
 			r.link.down.Store(false)
 		},
 		func() {
 			second := must(r.b.Register(r.ctx, "m", []byte("second")))
-			r.until("the first yields", func() bool { return errors.Is(first.Err(), cleatkv.ErrConflict) && r.get("m") == "second" })
+			wait.True(r, "the first yields", func() bool { return errors.Is(first.Err(), cleatkv.ErrConflict) && r.get("m") == "second" })
 			check(second.Close())
 		},
 		r.recreate,
 		func() { r.put("m", "overwritten") },
 	} {
 		lose()
-		r.until(fmt.Sprint("the key is back after loss ", i), func() bool { return r.get("m") == "first" && first.Err() == nil })
+		wait.True(r, fmt.Sprint("the key is back after loss ", i), func() bool { return r.get("m") == "first" && first.Err() == nil })
 	}
 	if check(first.Close()); r.get("m") != "" {
 		t.Error("the key outlived its registration")

@@ -16,7 +16,6 @@ import (
 
 	"github.com/cleatkv/cleat/cleatkv"
 	"github.com/cleatkv/cleat/embedded"
-	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // rig is a server with the bucket B. The package under test reaches it through a link, and nats.go directly.
@@ -70,15 +69,6 @@ func (r *rig) briefly() context.Context {
 	ctx, cancel := context.WithTimeout(r.ctx, time.Second)
 	r.Cleanup(cancel)
 	return ctx
-}
-
-func (r *rig) until(what string, done func() bool) {
-	r.Helper()
-	for !done() {
-		if !loop.Sleep(r.ctx, 5*time.Millisecond) {
-			r.Fatalf("timed out waiting until %s", what)
-		}
-	}
 }
 
 // is checks that err matches want and no other of the package's errors. With a nil want, it must match none.

@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/cleatkv"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 func TestEveryReadIsChecked(t *testing.T) {
@@ -73,7 +74,7 @@ func TestTxSeesItsWritesAndKeepsItsErrors(t *testing.T) {
 	if r.get("text") != "5" || r.get("out") != "" {
 		t.Errorf("text is %q and out is %q", r.get("text"), r.get("out"))
 	}
-	r.until("the counter expires", func() bool { return r.get("max") == "" })
+	wait.True(r, "the counter expires", func() bool { return r.get("max") == "" })
 }
 
 // The last key of each transfer is outside the view's filter, so the view never sees a commit header.
@@ -143,7 +144,7 @@ func TestUpdateInADomainAndOnAMirror(t *testing.T) {
 	lock := must(r.b.Lock(r.ctx, "lock"))
 	check(mirror.Update(r.ctx, putting("k.a", "k.b"), lock.Fence()))
 	check(lock.Unlock())
-	r.until("the mirror has both keys", func() bool { return view.Snapshot().Len() == 2 })
+	wait.True(r, "the mirror has both keys", func() bool { return view.Snapshot().Len() == 2 })
 	r.is(errorOf(mirror.Lock(r.ctx, "lock")), nil)
 	r.is(errorOf(mirror.Register(r.ctx, "member", nil)), nil)
 }
@@ -232,7 +233,7 @@ func TestBatchesOfOneConnectionAreContiguous(t *testing.T) {
 	for i := range batches {
 		group.Go(func() { check(buckets[i%2].Update(r.ctx, putting(keys...))) })
 	}
-	r.until("all batches are stored", func() bool {
+	wait.True(r, "all batches are stored", func() bool {
 		return must(r.js.Stream(r.ctx, "KV_B")).CachedInfo().State.LastSeq == uint64(batches*len(keys))
 	})
 	r.link.deaf.Unlock()
@@ -274,7 +275,7 @@ func TestBatchSlots(t *testing.T) {
 	want("beyond the user's slots", transact(app), "too many inflight")
 	want("another user", transact(r.nc), `"count":2`)
 	app.Close()
-	r.until("the closed connection's slots are free", func() bool { return strings.Contains(transact(other), `"count":2`) })
+	wait.True(r, "the closed connection's slots are free", func() bool { return strings.Contains(transact(other), `"count":2`) })
 }
 
 func TestAbsentOnASingleWrite(t *testing.T) {

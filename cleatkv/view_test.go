@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/cleatkv"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 func TestViewDropsKeysThatAreGone(t *testing.T) {
@@ -48,7 +49,7 @@ func TestViewDropsKeysThatAreGone(t *testing.T) {
 			defer view.Close()
 			before := view.Snapshot()
 			remove(r, view)
-			r.until("the view is current", func() bool {
+			wait.True(r, "the view is current", func() bool {
 				kept, _ := view.Snapshot().Get("kept")
 				return view.Snapshot().Len() == 1 && string(kept) == r.get("kept") && view.Err() == nil
 			})
@@ -63,8 +64,8 @@ func TestViewNoticesExpiryAndItsEnd(t *testing.T) {
 	r := newRig(t, "", jetstream.KeyValueConfig{TTL: 2 * time.Second})
 	view := must(r.b.View(r.ctx, ">"))
 	r.put("k", "v")
-	r.until("the key appears", func() bool { return view.Snapshot().Len() == 1 })
-	r.until("the key expires", func() bool { return view.Snapshot().Len() == 0 })
+	wait.True(r, "the key appears", func() bool { return view.Snapshot().Len() == 1 })
+	wait.True(r, "the key expires", func() bool { return view.Snapshot().Len() == 0 })
 	for range view.Updates(r.ctx) {
 		r.nc.Close()
 	}

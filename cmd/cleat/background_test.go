@@ -18,6 +18,7 @@ import (
 
 	"github.com/cleatkv/cleat/embedded"
 	"github.com/cleatkv/cleat/test/port"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // stage is a restartable server with a bucket B, and a directory for commands that run in the background.
@@ -106,10 +107,8 @@ func (s *stage) file(name string) string {
 
 func (s *stage) until(done func() bool, state func() string) {
 	s.Helper()
-	for end := time.Now().Add(time.Minute); !done(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			s.Fatalf("timed out: %s", state())
-		}
+	if wait.Poll(wait.Timeout, wait.Holds(done)) != nil {
+		s.Fatalf("timed out: %s", state())
 	}
 }
 

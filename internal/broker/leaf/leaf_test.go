@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	testport "github.com/cleatkv/cleat/test/port"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // end is a server that has only a broker and leaf connections.
@@ -131,11 +132,7 @@ func (e *end) awaitAllInterest(other *end) {
 
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for limit := time.Now().Add(10 * time.Second); !ok(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(limit) {
-			t.Fatal("timed out waiting for: " + what)
-		}
-	}
+	wait.True(t, what, ok)
 }
 
 // expect waits for exactly these messages.

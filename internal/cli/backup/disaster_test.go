@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 func (r *rig) value(bucket, key string) string {
@@ -31,15 +32,6 @@ func (r *rig) noted(text string) {
 	r.Helper()
 	if !strings.Contains(r.notes, text) {
 		r.Fatalf("the restore did not say %q, but:\n%s", text, r.notes)
-	}
-}
-
-func (r *rig) until(what string, ok func() bool) {
-	r.Helper()
-	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			r.Fatal("timed out waiting until " + what)
-		}
 	}
 }
 
@@ -162,7 +154,7 @@ func TestRenamedMirrorHasItsKeys(t *testing.T) {
 		SubjectTransforms: []jetstream.SubjectTransformConfig{{Source: "$KV.B.>", Destination: "$KV.M.>"}}}}))
 	r.create()
 	r.ok(r.restore(RestoreOptions{Streams: []string{"KV_M"}, As: "M2"}))
-	r.until("the mirror has the key under its new name", func() bool {
+	wait.True(r, "the mirror has the key under its new name", func() bool {
 		_, err := must(r.js.Stream(r.ctx, "KV_M2")).GetLastMsgForSubject(r.ctx, "$KV.M2.k")
 		return err == nil
 	})
@@ -406,10 +398,10 @@ func TestFollowerNoticesLostFiles(t *testing.T) {
 			r := newRig(t)
 			must(r.bucket("B", 1).PutString(r.ctx, "k", "v"))
 			f, stop := r.run()
-			r.until("there is a backup", func() bool { return f.complete.Load() != nil })
+			wait.True(r, "there is a backup", func() bool { return f.complete.Load() != nil })
 			first := must(r.store.List(r.ctx))[0].ID
 			r.ok(lose(r.dir))
-			r.until("there is a new chain", func() bool {
+			wait.True(r, "there is a new chain", func() bool {
 				all, _ := r.store.List(r.ctx)
 				// If the loss interrupts a write, nothing is left of the first backup.
 				all = slices.DeleteFunc(all, func(s Summary) bool { return s.Status != StatusComplete })
@@ -427,13 +419,13 @@ func TestFollowersWorkWithoutTheLock(t *testing.T) {
 	must(r.js.CreateKeyValue(r.ctx, jetstream.KeyValueConfig{Bucket: LockBucket, MaxBytes: 1})) // No lock fits.
 	first, stopFirst := r.run()
 	second, stopSecond := r.run()
-	r.until("one follower has yielded", func() bool {
+	wait.True(r, "one follower has yielded", func() bool {
 		return first.complete.Load() != nil && second.complete.Load() != nil && first.election.failing.Load() &&
 			second.election.failing.Load() && first.active.Load() != second.active.Load()
 	})
 	must(b.PutString(r.ctx, "k", "v"))
 	written := r.now()
-	r.until("the write is backed up", func() bool {
+	wait.True(r, "the write is backed up", func() bool {
 		return slices.ContainsFunc(must(r.store.List(r.ctx)), func(s Summary) bool { return s.To != nil && s.To.After(written) })
 	})
 	stopFirst()

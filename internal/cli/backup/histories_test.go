@@ -15,16 +15,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/test/wait"
 )
-
-func (r *rig) waitFor(what string, ok func() bool) {
-	r.Helper()
-	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			r.Fatalf("timed out: %s", what)
-		}
-	}
-}
 
 func (r *rig) valueOf(b jetstream.KeyValue, key string) string {
 	if e, err := b.Get(r.ctx, key); err == nil {
@@ -130,7 +122,7 @@ func TestRestoredSourcesContinue(t *testing.T) {
 			origin, b := declare()
 			copied := func(key string) {
 				must(origin.PutString(r.ctx, key, "origin"))
-				r.waitFor("the copy of "+key, func() bool { return r.valueOf(b, key) == "origin" })
+				wait.True(r, "the copy of "+key, func() bool { return r.valueOf(b, key) == "origin" })
 			}
 			o, save := RestoreOptions{Bump: DefaultBump, ReplaceEmpty: kind == "declared"}, func() { r.create() }
 			if kind != "full" {
@@ -198,7 +190,7 @@ func TestFollowersPrune(t *testing.T) {
 		}
 		running.Go(func() { _ = f.Run(ctx) })
 	}
-	r.waitFor("three prunes", func() bool {
+	wait.True(r, "three prunes", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return strings.Count(notes, "deleted backup") >= 3

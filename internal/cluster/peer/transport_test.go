@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/sim/simnet"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // recorder is a handler that keeps what it receives.
@@ -97,12 +98,7 @@ func simulated() func(*Options) {
 
 func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(time.Millisecond) {
-		if cond() {
-			return
-		}
-	}
-	t.Fatalf("not reached: %s", what)
+	wait.True(t, what, cond)
 }
 
 func TestTransportCarriesFramesInOrder(t *testing.T) {
