@@ -155,8 +155,8 @@ exec %[3]q "$@"
 
 // useBucketDefaults gives the bucket defaults of "cleat init" to the servers that a page starts without a configuration.
 func (r *reader) useBucketDefaults() {
-	r.run(block{text: `cleat init .generated --hosts a,b,c
-		{ echo 'kv {'; grep ' buckets:' .generated/a/cleat.conf; echo '}'; } >.defaults.conf`})
+	r.run(block{text: `cleat init generated --hosts a,b,c
+		{ echo 'host: 127.0.0.1, jetstream { store_dir: cleat-data }, kv {'; grep ' buckets:' generated/a/cleat.conf; echo '}'; } >.defaults.conf`})
 	r.env = append(r.env, "GUIDE_CONFIG="+filepath.Join(r.dir, ".defaults.conf"))
 }
 
@@ -252,6 +252,9 @@ func (r *reader) run(b block) {
 	r.printed = out.String()
 }
 
+// auditedWriter matches what "kv watch" adds to each line if the bucket defaults turn on audit.
+var auditedWriter = regexp.MustCompile(` \(by anonymous [^)]*\)`)
+
 // begin starts a background command and waits until it has printed the given texts, in any order.
 func (r *reader) begin(b block, until []string) {
 	r.t.Helper()
@@ -275,7 +278,9 @@ func (r *reader) begin(b block, until []string) {
 			r.t.Logf("line %d: %s%s", b.line, b.text, out.String())
 		}
 	})
-	missing := func(text string) bool { return !strings.Contains(out.String(), text) }
+	missing := func(text string) bool {
+		return !strings.Contains(auditedWriter.ReplaceAllString(out.String(), ""), text)
+	}
 	for end := time.Now().Add(patience); slices.ContainsFunc(until, missing); time.Sleep(10 * time.Millisecond) {
 		select {
 		case <-done:
