@@ -66,6 +66,7 @@ func (g *group) Progress() progress.Replica {
 	v := g.c.view()
 	reaches := func(server uint64) bool { return g.c.Live(server) && !v.IsCut(server) }
 	switch leader := g.leader(); {
+	case v.Own.Sidelined && g.c.Hung(): // A blocked replica does not learn of a new leader.
 	case g.rep.Load() == nil, leader == g.c.ServerID():
 		if progress.Majority(routed{g}.Servers(), reaches) {
 			return progress.Current

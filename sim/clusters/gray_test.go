@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cleatkv/cleat/sim/simnet"
 )
@@ -136,4 +137,31 @@ func (w *world) endures() bool {
 		return strings.Contains(*only, "hangs")
 	}
 	return !testing.Short() || w.seed%5 == 1
+}
+
+func TestLossyLeaderIsSidelined(t *testing.T) {
+	for _, n := range []int{3, 5} {
+		script(t, 1, n, func(t *testing.T, w *world) {
+			b := &bucket{Bucket: kv.Bucket{Name: "b", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
+			w.within(healTime, "create the bucket", func() error {
+				_, err := w.hosts[0].call("STREAM.CREATE."+kv.StreamName(b.Name), b.StreamConfig())
+				return err
+			})
+			time.Sleep(3 * time.Second)
+			lossy, began := w.leader(b), time.Now()
+			for _, h := range w.hosts {
+				w.wire.Change(lossy.address, h.address, func(l *simnet.Link) { l.Loss = 0.2 })
+				w.wire.Change(h.address, lossy.address, func(l *simnet.Link) { l.Loss = 0.2 })
+			}
+			w.within(healTime, "only the lossy server is unready, and another one leads", func() error {
+				for _, h := range w.hosts {
+					if err := h.open().cluster.Serving(); (err != nil) != (h == lossy) || lossy.leads(b) {
+						return fmt.Errorf("the readiness of %s is %v", h.name, err)
+					}
+				}
+				return nil
+			})
+			t.Logf("%d servers: sidelined after %s", n, time.Since(began))
+		})
+	}
 }
