@@ -1,0 +1,192 @@
+//go:build linux
+
+package gray
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/sys/loop"
+	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
+)
+
+// buildPrograms compiles the manual's programs, and returns their directory.
+func buildPrograms(t *testing.T) string {
+	dir := t.TempDir()
+	pages, err := filepath.Glob("../../docs/*.md")
+	check(t, err)
+	var manual strings.Builder
+	for _, page := range pages {
+		text, err := os.ReadFile(page)
+		check(t, err)
+		manual.Write(text)
+	}
+	for _, name := range []string{"config", "watch", "leader", "member"} {
+		_, source, found := strings.Cut(manual.String(), "```go "+name+".go\n")
+		if !found {
+			t.Fatalf("the manual has no %s.go", name)
+		}
+		source, _, _ = strings.Cut(source, "```")
+		path := filepath.Join(dir, name)
+		check(t, os.WriteFile(path+".go", []byte(source), 0o600))
+		_, err := process.Output(exec.Command("go", "build", "-o", path, path+".go"))
+		check(t, err)
+	}
+	return dir
+}
+
+// clients has watchers, a lock holder and a requester on each server, and an elected leader and a registered service on
+// one of them.
+type clients struct {
+	watchers, holders []*process.Program
+	elected           *process.Program
+	requesters        []*requester
+}
+
+func (c *cluster) startClients(t *testing.T, victim int) *clients {
+	run := func(server int, cmd *exec.Cmd) *process.Program {
+		cmd.Env = append(c.Env(""), "NATS_URL="+c.Servers[server].URL()) // It learns of the other servers from this one.
+		p := process.Background(t, cmd)
+		t.Cleanup(func() {
+			_ = p.Signal(syscall.SIGTERM) // It may have exited.
+			_, _ = p.Wait(5 * time.Second)
+		})
+		return p
+	}
+	program := func(name string) *exec.Cmd { return exec.Command(filepath.Join(c.programs, name), "host") }
+	all := &clients{elected: run(victim, program("leader"))}
+	run(victim, program("member")).AwaitLog(t, "registered")
+	for i, s := range c.Servers {
+		all.watchers = append(all.watchers, run(i, program("config")), run(i, program("watch")))
+		holder := run(i, c.Cleat("", "lock", "jobs", s.Name, "--", "sh", "-c", "echo holding; exec sleep 3600"))
+		holder.AwaitLog(t, "holding")
+		all.holders, all.requesters = append(all.holders, holder), append(all.requesters, startRequester(t, s))
+	}
+	all.elected.AwaitLog(t, "leading with token")
+	wait.For(t, "the clients", all.current)
+	return all
+}
+
+// current changes a setting, and returns an error unless every watcher prints it soon and the service is registered.
+func (c *clients) current() error {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	js, value := c.requesters[len(c.requesters)-1].js, fmt.Sprint(time.Now().UnixNano())
+	if _, err := js.Publish(ctx, "$KV.fleet.web.version", []byte(value)); err != nil {
+		return err
+	}
+	services, err := js.KeyValue(ctx, "services")
+	if err == nil {
+		_, err = services.Get(ctx, "members.api1")
+	}
+	for i, w := range c.watchers {
+		if err == nil && w.Poll(time.Second, wait.Holds(func() bool { return strings.Contains(w.Log(), value) })) != nil {
+			err = fmt.Errorf("watcher %d of n%d is stale", i%2, i/2)
+		}
+	}
+	return err
+}
+
+func (c *clients) lostLocks() int {
+	lost := strings.Count(c.elected.Log(), "leading with token") - 1
+	for _, p := range c.holders {
+		if p.Exited() {
+			lost++
+		}
+	}
+	return lost
+}
+
+// latency waits for a few more rounds of each requester, and returns the median of the slowest requester.
+func (c *clients) latency(rounds int) (worst time.Duration, err error) {
+	began := time.Now()
+	for i, r := range c.requesters {
+		var took []time.Duration
+		if wait.Poll(time.Duration(rounds)*time.Second, wait.Holds(func() bool { took = r.since(began); return len(took) >= rounds })) != nil {
+			return 0, fmt.Errorf("the requests that started on n%d fail", i)
+		}
+		slices.Sort(took)
+		worst = max(worst, took[len(took)/2])
+	}
+	return worst, nil
+}
+
+// requester is a nats.go client with the manual's options. In each round, it puts and gets a key in two buckets.
+type requester struct {
+	js jetstream.JetStream
+
+	mu     sync.Mutex
+	rounds [][2]time.Time // the start and end of each round since the last failure
+}
+
+func startRequester(t *testing.T, s *process.Server) *requester {
+	nc, err := nats.Connect(s.URL(), nats.MaxReconnects(-1), nats.PingInterval(2*time.Second))
+	check(t, err)
+	t.Cleanup(nc.Close)
+	r := new(requester)
+	r.js, err = jetstream.New(nc)
+	check(t, err)
+	var buckets []jetstream.KeyValue
+	for _, name := range []string{"fleet", "orders"} {
+		kv, err := r.js.KeyValue(t.Context(), name)
+		check(t, err)
+		buckets = append(buckets, kv)
+	}
+	fails := func(kv jetstream.KeyValue) bool {
+		revision, err := kv.Put(t.Context(), s.Name, nil)
+		if err != nil {
+			return true
+		}
+		e, err := kv.Get(t.Context(), s.Name)
+		if err == nil && e.Revision() < revision {
+			t.Errorf("read revision %d after writing %d", e.Revision(), revision)
+		}
+		return err != nil
+	}
+	repeat(t, func(ctx context.Context) {
+		loop.Sleep(ctx, 50*time.Millisecond)
+		began := time.Now()
+		failed := slices.ContainsFunc(buckets, fails)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.rounds = append(r.rounds, [2]time.Time{began, time.Now()}); failed {
+			r.rounds = nil
+		}
+	})
+	return r
+}
+
+func (r *requester) since(start time.Time) (took []time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, round := range r.rounds {
+		if round[0].After(start) {
+			took = append(took, round[1].Sub(round[0]))
+		}
+	}
+	return took
+}
+
+// repeat calls f in the background until the test ends.
+func repeat(t *testing.T, f func(context.Context)) {
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() {
+		for ctx := t.Context(); ctx.Err() == nil; {
+			f(ctx)
+		}
+	})
+}
