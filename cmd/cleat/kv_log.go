@@ -129,8 +129,8 @@ func (o *logOutput) addEvents(before uint64) {
 		c := logRecord{Operation: e.Operation, Created: e.Time, Writer: e.Writer, Message: strings.Join(project(e.Changes, api.SettingChange.String), ", ")}
 		if e.Operation == api.EventPurge {
 			c.Key, o.lastPurge = e.Keys(), e
-		} else if _, ok := e.ShortenedTTL(); ok {
-			o.lastTTL = e
+		} else if _, ok := e.ShortenedTTL(); ok && (o.lastTTL == nil || o.lastTTL.After != e.After) {
+			o.lastTTL = e // Of several edits without a write between them, the first may already have expired the keys.
 		}
 		if e.Partial {
 			c.Message = "some revisions"
