@@ -245,7 +245,7 @@ func (s *guardSite) cell(t *testing.T, i int) *guardCell {
 			cfg["metadata"] = c.way.metadata
 		}
 		if c.way.bucket {
-			cfg["max_msgs_per_subject"] = 1
+			cfg["max_msgs_per_subject"], cfg["discard"], cfg["allow_msg_schedules"] = 1, "new", false
 		}
 		eventually(t, "the target stream is created", func() bool { return c.manage("STREAM.CREATE.KV_t", cfg) })
 	}

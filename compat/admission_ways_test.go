@@ -130,6 +130,10 @@ var waysIn = []*wayIn{
 	{name: "atomic batch", covers: []string{"KindBatch", "KindTxn"}, send: sendAtomic, exempt: ofBatches},
 	{name: "atomic batch in parts", covers: []string{"KindBareBatch"}, send: sendInParts, exempt: ofBatches},
 	{name: "fast batch", covers: []string{"KindFast"}, send: sendFast, exempt: ofBatches},
+	{
+		name: lockWay, covers: []string{"KindLockAcquire"}, send: sendByLock, bucket: true,
+		exempt: exemptions(ofBatches, guardPayload, smallLock, guardMessageSize, smallLock),
+	},
 }
 
 // post publishes as the user, without waiting for an answer that a denied user would never get.
