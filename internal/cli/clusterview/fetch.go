@@ -24,6 +24,9 @@ import (
 // quiet is how long to wait for another reply when the number of servers is unknown.
 const quiet = 300 * time.Millisecond
 
+// slowReply is how long a second attempt waits for a server that is connected but did not reply to the first.
+const slowReply = 2500 * time.Millisecond
+
 // reply is one server's reply to a monitoring request.
 type reply[T any] struct {
 	Server server.ServerInfo `json:"server"`
@@ -38,7 +41,9 @@ type reply[T any] struct {
 type Ask = func(subject, body string, expect int) ([][]byte, error)
 
 func (c Client) asker(ctx context.Context) Ask {
-	return func(subject, body string, expect int) ([][]byte, error) { return c.ask(ctx, subject, body, expect) }
+	return func(subject, body string, expect int) ([][]byte, error) {
+		return c.ask(ctx, subject, body, expect, time.Second)
+	}
 }
 
 // askServers decodes the replies to a request, and drops those that are errors.
@@ -60,7 +65,8 @@ func askServers[T any](ask Ask, subject, body string, expect int) ([]reply[T], e
 	return all, nil
 }
 
-func (c Client) ask(ctx context.Context, subject, body string, expect int) ([][]byte, error) {
+// ask waits at most grace for each expected reply after the first.
+func (c Client) ask(ctx context.Context, subject, body string, expect int, grace time.Duration) ([][]byte, error) {
 	inbox := c.Conn.NewRespInbox()
 	ctx, stop := c.Conn.Await(ctx, inbox, subject)
 	defer stop()
@@ -79,7 +85,7 @@ func (c Client) ask(ctx context.Context, subject, body string, expect int) ([][]
 		if len(all) > 0 && expect == 0 {
 			wait = min(wait, quiet)
 		} else if len(all) > 0 {
-			wait = min(wait, time.Second) // A server that just failed must not cost the whole timeout.
+			wait = min(wait, grace) // A server that just failed must not cost the whole timeout.
 		}
 		next, cancel := context.WithTimeout(ctx, wait)
 		m, err := sub.NextMsgWithContext(next)
@@ -100,6 +106,12 @@ func (c Client) ask(ctx context.Context, subject, body string, expect int) ([][]
 // Fetch builds a View of the whole cluster for a system user, and of the user's own account otherwise.
 func (c Client) Fetch(ctx context.Context) (*View, error) {
 	v, err := SystemView(c.asker(ctx))
+	if err == nil && v.lacksConnectedServer() { // A slow server must not be reported as down, nor its groups as leaderless.
+		servers := max(len(v.Servers), v.Meta.Size)
+		v, err = SystemView(func(subject, body string, expect int) ([][]byte, error) {
+			return c.ask(ctx, subject, body, cmp.Or(expect, servers), slowReply)
+		})
+	}
 	if errors.Is(err, nats.ErrNoResponders) {
 		v = &View{}
 		err = v.fetchAccount(ctx, c)
@@ -109,6 +121,11 @@ func (c Client) Fetch(ctx context.Context) (*View, error) {
 		return nil, kvclient.Explain(err, "", "")
 	}
 	return v, nil
+}
+
+// lacksConnectedServer reports whether a server did not reply although its peers still consider it online.
+func (v *View) lacksConnectedServer() bool {
+	return v.Meta != nil && (v.Meta.leaderSilent || slices.ContainsFunc(v.Servers, func(s *Server) bool { return v.mayHideStreams(s.Name) }))
 }
 
 // SystemView builds the View of the system account.
@@ -186,6 +203,7 @@ func (v *View) addMeta(held []reply[monitor.Jsz]) {
 		return
 	}
 	if v.Server(v.Meta.Leader) == nil && v.brokenLink(v.Meta.Leader) == "" {
+		v.Meta.leaderSilent = v.Meta.Leader != ""
 		v.Meta.Leader = "" // The leader is down and its peers have not noticed yet.
 	}
 	v.addUnreachable(append([]*api.PeerInfo{{Name: v.Meta.Leader}}, v.Meta.Others...))

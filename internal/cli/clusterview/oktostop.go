@@ -152,6 +152,7 @@ func (v *View) quorumWithout(server, leader string, others []*api.PeerInfo, vote
 		case s != nil && s.stalled:
 			causes = append(causes, "; server "+name+" did not confirm an fsync")
 		case !current[name]:
+			causes = append(causes, "; server "+name+" is behind or did not reply")
 		case v.diskFull(name):
 			full++
 		default:

@@ -37,7 +37,8 @@ type Meta struct {
 	Quorum int
 	Others []*api.PeerInfo // as the leader sees them
 
-	leaderID string
+	leaderID     string
+	leaderSilent bool // the reported leader did not reply
 }
 
 // Server is one server. Statistics are available only for reachable servers, and only to the system account.
