@@ -48,9 +48,10 @@ func (f *Follower) OnState(ctx context.Context, fn func(*State) error) error {
 // stateWatch turns the snapshots of a view into states. It finds out why keys have gone without a marker.
 type stateWatch struct {
 	*Follower
-	bucket *natskv.Bucket
-	state  State
-	hidden []string // missing keys that are not known to be readable
+	bucket   *natskv.Bucket
+	state    State
+	hidden   []string // missing keys that are not known to be readable
+	reported string   // Hidden in the last delivered state
 }
 
 func (w *stateWatch) run(ctx context.Context, changed func(State)) error {
@@ -71,7 +72,8 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	// Access is checked before the view loads, because a view that is older than a new grant lacks its keys.
-	if err := w.findHidden(ctx); err != nil {
+	// While the reported key stays hidden, loading the view would be useless.
+	if err := w.findHidden(ctx); err != nil || w.reported != "" && w.state.Hidden == w.reported {
 		return err
 	}
 	var last *natskv.Snapshot
@@ -87,7 +89,7 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 			return
 		}
 		if failure = w.assess(ctx, s, last); failure == nil {
-			w.state.snapshot, last = s, s
+			w.state.snapshot, last, w.reported = s, s, w.state.Hidden
 			changed(w.state)
 		}
 		if failure != nil || w.state.Hidden != "" {
