@@ -121,6 +121,9 @@ func (r *clientRun) showStatus(ctx context.Context, kv jetstream.KeyValue) error
 	if err != nil {
 		return err
 	}
+	if info.Mirror != nil || len(info.Sources) > 0 {
+		warnOfMissedChanges(ctx, r.Client, kv.Bucket())
+	}
 	if r.out.Structured() {
 		return r.out.Object(newInfoRecord(kv.Bucket(), info))
 	}
@@ -195,6 +198,22 @@ func storageName(c *jetstream.StreamConfig) string {
 		return "RocksDB"
 	}
 	return c.Storage.String()
+}
+
+// warnOfMissedChanges warns if a bucket is a copy that has missed changes for good. It ignores errors, because a user
+// may read keys without being allowed to read the bucket's state.
+func warnOfMissedChanges(ctx context.Context, c kvclient.Client, bucket string) {
+	var info struct {
+		Mirror  *api.StreamSourceInfo
+		Sources []*api.StreamSourceInfo
+	}
+	_ = c.Request(ctx, "STREAM.INFO."+kv.StreamName(bucket), api.StreamInfoRequest{}, &info)
+	for _, origin := range append(info.Sources, info.Mirror) {
+		if origin != nil && origin.Missed != nil {
+			note(fmt.Sprintf("warning: bucket %s has missed changes of %s, so it may hold values that were deleted or purged there; see: %s",
+				bucket, kv.Label(origin.Name), c.Target.Command("cluster", "check")))
+		}
+	}
 }
 
 // addOrigins adds where a mirror or a bucket with sources has its values from.

@@ -116,6 +116,9 @@ func getAt(ctx context.Context, r *clientRun, bucket string, keys []string, at *
 // since. It warns about those.
 func pastEntries(ctx context.Context, past kvclient.Past, filter string, values bool) (found []jetstream.KeyValueEntry, erased []string, err error) {
 	found, erased, err = past.Entries(ctx, filter, values)
+	if err == nil {
+		warnOfMissedChanges(ctx, past.Client, past.Bucket)
+	}
 	if len(erased) > 0 {
 		fmt.Fprintf(cli.Stderr, "cleat: warning: omitting %s that a purge has erased: %s\n",
 			cli.Plural(len(erased), "key"), strings.Join(firstLines(erased), ", "))
@@ -191,6 +194,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 			if err != nil {
 				return err
 			}
+			warnOfMissedChanges(ctx, r.Client, past.Bucket)
 			showRollback(r, plan)
 			if err := checkRollback(plan, past.Bucket, filter); err != nil {
 				return errors.Join(err, reportImport(r, past.Bucket, nil, nil))

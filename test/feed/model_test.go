@@ -281,6 +281,9 @@ func TestCopiesReportWhatTheyHaveMissed(t *testing.T) {
 		if _, complete := past(t, c.js, c.name); complete || c.missed(t).Deletes.IsZero() != c.mirror {
 			t.Errorf("%s: complete: %t, missed: %+v", c.name, complete, c.missed(t))
 		}
+		if out, _ := m.edge.Cleat("", "kv", "info", c.name, "-s", c.js.Conn().ConnectedUrl()).CombinedOutput(); !strings.Contains(string(out), "has missed") {
+			t.Errorf("kv info %s does not warn:\n%s", c.name, out)
+		}
 	}
 	if out, err := process.Output(m.edge.Cleat("", "kv", "get", "mirror", "gone", "--at", "3")); err == nil || !strings.Contains(err.Error(), "has missed") {
 		t.Errorf("a read of the missed revision: %s, %v", out, err)
