@@ -108,6 +108,7 @@ func printSetupSteps(w io.Writer, dir string, r *setup.Result) {
 	fmt.Fprintf(w, "\nInstall it on the hosts, which need the cleat package, ssh and sudo:\n\n    sh %s%s\n", in("apply.sh"), flag)
 	if r.First {
 		fmt.Fprintf(w, "\nThen give Prometheus the files in %s, and create buckets with --context %s.\n", in("prometheus"), in(setup.Context("app")))
+		fmt.Fprint(w, "If this directory replaces a lost one, follow docs/production.md instead.\n")
 	} else {
 		fmt.Fprint(w, "\nIf the cluster has never been started, add --new-cluster.\n")
 	}

@@ -113,6 +113,8 @@ var Protections = []Protection{
 	{FormatHistories, "new histories after a repair or a restored disk, which advance revisions and stop mirrors that are ahead"},
 	{FormatOrigins, "audit records for stream purges of a key, and denials in tags that ignore case for leases"},
 	{FormatConditions, "transactions without allow_atomic or check markers, and concurrent edits of a bucket that all take effect"},
+	{FormatLocks, "lock requests; clients take locks with ordinary writes until then"},
+	{FormatFeed, "immediate removals in mirrors, and a lasting record of the changes that a copy has missed"},
 	{FormatEvents, "records of stream purges and edits in a bucket's log"},
 	{FormatSteps, "expiry and trimming in small steps, and strict resumes that are refused only for the watched keys"},
 	{FormatCompaction, "compaction of delete markers by the server, which buckets cannot enable yet"},

@@ -84,12 +84,19 @@ func AcquireIn(ctx context.Context, b *natskv.Bucket, o Options) (*Lock, error) 
 }
 
 func (c *call) acquire(ctx context.Context, b *natskv.Bucket) (*Lock, error) {
+	var refusal error
 	if b.ReportsEpoch() && len(c.Value) <= api.LockValueBytesMax && c.TTL <= api.LeaseTTLMax {
-		if l, err := c.acquireOnServer(ctx, b); !declined(err) {
+		l, err := c.acquireOnServer(ctx, b)
+		if !declined(err) {
 			return l, err
 		}
+		refusal = err
 	}
-	return c.acquireByWriting(ctx)
+	l, err := c.acquireByWriting(ctx)
+	if refusal != nil && natskv.Denied(err) { // The denial of an internal key alone would suggest the wrong grant.
+		err = fmt.Errorf("%w; before that, the lock request was refused: %v", err, refusal)
+	}
+	return l, err
 }
 
 // declined reports whether the server has definitely refused a lock request that ordinary requests can replace.
