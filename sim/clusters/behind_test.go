@@ -30,7 +30,6 @@ func leadBehindMeta(t *testing.T, w *world) bool {
 			_, err := h.call(name, body)
 			return err
 		})
-		time.Sleep(5 * time.Second)
 	}
 	find := func(f func(*host) bool) *host { return w.hosts[slices.IndexFunc(w.hosts, f)] }
 	leadsMeta := func(h *host) bool { return h.open().cluster.RaftStates("")[0].Status.Leading }
@@ -42,6 +41,7 @@ func leadBehindMeta(t *testing.T, w *world) bool {
 		return h.leads(b)
 	}
 	ask(w.hosts[0], "STREAM.CREATE."+stream, b.StreamConfig())
+	time.Sleep(5 * time.Second)
 	behind := find(func(h *host) bool { return h.holds(b) && !leadsMeta(h) })
 	current := find(func(h *host) bool { return h.holds(b) && !leadsMeta(h) && h != behind })
 	lead(current)
@@ -51,6 +51,10 @@ func leadBehindMeta(t *testing.T, w *world) bool {
 	grown := func() bool {
 		st, _ := current.stream(b).ReplicaStatus()
 		return len(st.Conf.GetVoters()) == b.Replicas
+	}
+	// After a few seconds, the meta group moves its leader to a server that reaches all others, so there is no time to lose.
+	for end := time.Now().Add(5 * time.Second); !grown() && time.Now().Before(end); {
+		time.Sleep(20 * time.Millisecond)
 	}
 	if !grown() || !lead(behind) || behind.stream(b).Config().Replicas == b.Replicas {
 		return false
