@@ -55,6 +55,7 @@ func TestProblems(t *testing.T) {
 		"not current":     {func(v *View) { v.Groups[0].Members[1].Current = false }, Expectations{}, Warning, []string{"the replica on n3 is not current"}},
 		"apart": {func(v *View) { v.Groups[0].Members[1].Apart = 25 }, Expectations{}, Critical,
 			[]string{`the replica on n3 diverged from the replica on n1 at log entry 25`}},
+		"recovered":         {func(v *View) { v.Groups[0].Members, v.Groups[0].leaderID = nil, "a" }, Expectations{}, Warning, []string{"bucket b has 1 replica instead of 3"}},
 		"a replica missing": {func(v *View) { v.Groups[0].Members = v.Groups[0].Members[:1] }, Expectations{}, Warning, []string{"bucket b has 2 replicas instead of 3"}},
 		"removed": {func(v *View) { lose(v, "n2"); v.Servers = slices.Delete(v.Servers, 1, 2) }, Expectations{}, Warning,
 			[]string{"server n2 is no longer a member but is still assigned 1 replica"}},

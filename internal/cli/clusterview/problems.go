@@ -202,7 +202,7 @@ func (v *View) checkGroup(g *Group, want Expectations, add func(level int, forma
 		return
 	}
 	if have := len(g.Members) + 1; have < g.Replicas {
-		add(Warning, "%s has %d replicas instead of %d", name, have, g.Replicas)
+		add(Warning, "%s has %s instead of %d", name, cli.Plural(have, "replica"), g.Replicas)
 	}
 	for _, m := range g.Members {
 		switch {

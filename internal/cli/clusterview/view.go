@@ -142,6 +142,9 @@ func (v *View) count() {
 
 // online returns the number of reachable members of a group and the group's quorum.
 func (v *View) online(g *Group) (online, quorum int) {
+	if g.leaderID != "" && g.Leader != "" && len(g.Members) == 0 { // After a recovery, the survivor is the only voter.
+		return 1, 1
+	}
 	members := map[string]bool{}
 	if g.Leader != "" {
 		members[g.Leader] = true
