@@ -69,7 +69,7 @@ func TestEveryRowIsMeasuredAndHasAPlace(t *testing.T) {
 			published[w.name+"/"+s.name] = !w.unpublished
 		}
 	}
-	for page, all := range map[string][]table{"../docs/benchmarks.md": slices.Concat(tables, []table{{name: "method"}}), "../README.md": {headline}} {
+	for page, all := range map[string][]table{"../docs/benchmarks.md": slices.Concat(tables, []table{{name: "method"}}), "../README.md": {headline, headlineLocks}} {
 		text, _ := os.ReadFile(page)
 		path := filepath.Join(t.TempDir(), "page")
 		os.WriteFile(path, text, 0o644)

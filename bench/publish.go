@@ -24,16 +24,23 @@ func (r *results) publish(root string) error {
 	for _, t := range tables {
 		page[t.name] = r.markdown(t, r.published(), true)
 	}
-	readme := map[string]string{headline.name: r.markdown(headline, r.published(), false)}
-	return errors.Join(rewrite(filepath.Join(root, "docs", "benchmarks.md"), page), rewrite(filepath.Join(root, "README.md"), readme),
+	return errors.Join(rewrite(filepath.Join(root, "docs", "benchmarks.md"), page), r.publishReadme(root, headline), r.publishReadme(root, headlineLocks),
 		os.WriteFile(filepath.Join(root, "docs", "benchmarks.svg"), []byte(r.chart(throughput)), 0o644))
+}
+
+func (r *results) publishReadme(root string, t table) error {
+	return rewrite(filepath.Join(root, "README.md"), map[string]string{t.name: r.markdown(t, r.published(), false)})
 }
 
 // publishTable rewrites one table of the manual.
 func (r *results) publishTable(root, name string) error {
 	for _, t := range tables {
 		if text := r.markdown(t, r.published(), true); t.name == name && text != "" {
-			return rewrite(filepath.Join(root, "docs", "benchmarks.md"), map[string]string{name: text})
+			err := rewrite(filepath.Join(root, "docs", "benchmarks.md"), map[string]string{name: text})
+			if err == nil && name == headlineLocks.name {
+				err = r.publishReadme(root, headlineLocks)
+			}
+			return err
 		}
 	}
 	return fmt.Errorf("-publish: no table %q was measured", name)

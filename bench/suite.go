@@ -118,10 +118,13 @@ var (
 		{"Puts per second, 1 client", "put/put-1", rate, ""},
 		{"Gets per second, 64 clients", "get/get-64", rate, ""},
 		{"Gets per second, 2 ms between servers", "zones/get-64", rate, ""},
-		{"Locks taken and released per second, 1 client", "locks/lock", rate, ""},
-		{"Lock handovers per second, 200 contenders", "locks/handover-200", rate, ""},
 		{"Pause when the leader is killed, ms", "watch/failover", wait, ""},
 		{"Memory under puts from 64 clients, MiB", "put/put-64", memory, ""},
+	}}
+	// headlineLocks is the README's excerpt of the manual's table with the same name.
+	headlineLocks = table{"locks", []row{
+		{"Locks taken and released per second, 1 client", "locks/lock", rate, ""},
+		{"Lock handovers per second, 200 contenders", "locks/handover-200", rate, ""},
 	}}
 	tables = []table{
 		throughput,
