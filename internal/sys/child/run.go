@@ -19,13 +19,14 @@ func Run(ctx context.Context, cmd *exec.Cmd, timeout time.Duration) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	exited := make(chan error, 1)
+	var err error
+	exited := make(chan struct{})
 	go func() {
-		exited <- cmd.Wait()
+		err = cmd.Wait()
 		close(exited)
 	}()
 	select {
-	case err := <-exited:
+	case <-exited:
 		return err
 	case <-ctx.Done():
 	}
