@@ -104,9 +104,16 @@ func (w *world) endure(n uint64) {
 	for end := time.Now().Add(grayTime); time.Now().Before(end); time.Sleep(40 * time.Millisecond) {
 		clients[slices.Index(w.hosts, pair[2])].write(b, &op{key: "last", expect: -1}) // Enough to fill Raft's window.
 	}
-	if err := progresses(b, clients); err != nil {
+	if err := progresses(b, slices.DeleteFunc(clients, func(c *client) bool { return c.home.replaced(b) })); err != nil {
 		w.violated(fmt.Errorf("%s after the %s of %s: %w", grayTime, fault.name, pair[0].name, err))
 	}
+}
+
+// replaced reports whether a sidelined server has lost its replica to replace_after. With a hung disk it cannot apply that
+// change, so it only refuses requests and disconnects its clients. The simulated clients cannot move.
+func (h *host) replaced(b *bucket) bool {
+	leader, c := h.w.leader(b), h.open().cluster
+	return leader != nil && c.Progress().Sidelined && c.Serving() != nil && !slices.Contains(leader.stream(b).Servers(), c.ServerID())
 }
 
 func progresses(b *bucket, clients []*client) error {
@@ -121,10 +128,14 @@ func progresses(b *bucket, clients []*client) error {
 		return err
 	}
 	time.Sleep(promptly)
+	excused := make(map[*host]bool)
+	for _, h := range clients[0].w.hosts {
+		excused[h] = h.replaced(b)
+	}
 	b.history.mu.Lock()
 	defer b.history.mu.Unlock()
 	for _, v := range b.history.watchers {
-		if n := len(v.seen); n == 0 || v.seen[n-1].rev < last.rev {
+		if n := len(v.seen); !excused[v.home] && (n == 0 || v.seen[n-1].rev < last.rev) {
 			return fmt.Errorf("%s at %s has not received revision %d", v.name, v.home.name, last.rev)
 		}
 	}
