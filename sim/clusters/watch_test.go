@@ -288,5 +288,5 @@ func (j *judge) mayMiss(v *watcher, w *op, later []*op, at time.Time) bool {
 	if skipped {
 		return erased || len(later) >= j.h.keep
 	}
-	return erased && w.marker == "" // Markers stay in the change log.
+	return erased && (w.marker == "" || !w.from.After(v.viewAt)) // Markers stay in the change log, but not in an initial view.
 }
