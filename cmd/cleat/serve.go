@@ -27,6 +27,7 @@ func serve(f *config.Flags, c *config.Config) error {
 	}
 	signals := make(chan os.Signal, 8)
 	defer notify(signals)()
+	relaxTimers()
 	if runtime.GOMAXPROCS(0) == 1 {
 		if err := aio.Check(); err != nil {
 			log.Warn("Asynchronous fsync is unavailable on a single CPU, so requests wait for the disk; set GOMAXPROCS=2", "error", err)
