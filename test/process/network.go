@@ -1,6 +1,7 @@
 package process
 
 import (
+	"cmp"
 	"crypto/tls"
 	"encoding/binary"
 	"encoding/json"
@@ -9,6 +10,7 @@ import (
 	"io"
 	"math/rand"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -240,13 +242,15 @@ func (n *Network) carry(l *link, dst, src net.Conn, w way) {
 		src.Close()
 		dst.Close()
 	})
-	for {
-		buf := make([]byte, 64<<10)
-		k, err := src.Read(buf)
+	var line shaper
+	for buf := make([]byte, 64<<10); ; {
+		rate := n.rateOf(w)
+		k, err := src.Read(buf[:line.chunk(rate, len(buf))])
 		if !n.passable(w.from, w.to) {
 			break
 		}
-		if p, swallowed := n.post(buf[:k], w); !swallowed {
+		line.send(rate, k)
+		if p, swallowed := n.post(slices.Clone(buf[:k]), w); !swallowed {
 			late <- p
 		}
 		if err != nil {
@@ -263,17 +267,42 @@ type parcel struct {
 	due   time.Time
 }
 
-// post tells when bytes are to arrive, or that they never do.
+// shaper limits the rate of one connection. It is a token bucket with a burst of shaperBurst.
+type shaper struct{ free time.Time }
+
+// shaperBurst is the resolution of Go's timers. Without a burst, each small message would be delayed by that much.
+const shaperBurst = time.Millisecond
+
+// chunk returns how many bytes to send at a time, so that a message does not wait for the bytes that follow it.
+func (*shaper) chunk(rate, limit int) int {
+	if rate == 0 {
+		return limit
+	}
+	return min(max(rate/int(time.Second/shaperBurst), 1500), limit)
+}
+
+func (s *shaper) send(rate, bytes int) {
+	if rate == 0 {
+		return
+	}
+	if earliest := time.Now().Add(-shaperBurst); s.free.Before(earliest) {
+		s.free = earliest
+	}
+	s.free = s.free.Add(time.Duration(bytes) * time.Second / time.Duration(rate))
+	time.Sleep(time.Until(s.free))
+}
+
+func (n *Network) rateOf(w way) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return cmp.Or(n.bad[w].Rate, n.rate)
+}
+
+// post returns when bytes arrive, or that they are dropped.
 func (n *Network) post(bytes []byte, w way) (p parcel, swallowed bool) {
 	n.mu.Lock()
-	rate, q := n.rate, n.bad[w]
+	q := n.bad[w]
 	n.mu.Unlock()
-	if q.Rate > 0 {
-		rate = q.Rate
-	}
-	if rate > 0 {
-		time.Sleep(time.Duration(len(bytes)) * time.Second / time.Duration(rate))
-	}
 	due := time.Now().Add(q.Delay)
 	if q.Loss > 0 && rand.Float64() < q.Loss {
 		due = due.Add(retransmit)
