@@ -114,7 +114,7 @@ var faults = []fault{
 	{name: "packet-loss", inject: func(_ *testing.T, c *cluster, victim int) { c.worsen(victim, process.Quality{Loss: 0.2}) }},
 	{name: "starved", inject: starve},
 	{name: "all-disks-stall", inject: stallAll},
-	{name: "bulk-load", inject: loadInBulk, queuing: 100 * time.Millisecond},
+	{name: "bulk-load", inject: loadInBulk, queuing: 30 * time.Millisecond},
 }
 
 // starve lets a server run for a tenth of the time.

@@ -6,8 +6,12 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/bufpool"
 )
 
-// turnBytesMax bounds the bytes that one flow sends in its turn.
-const turnBytesMax = 256 << 10
+const (
+	// turnBytesMax bounds the bytes that one flow sends in its turn.
+	turnBytesMax = 256 << 10
+	// skipBytesMin is how much light flows may send beyond even the smallest window.
+	skipBytesMin = 8 << 10
+)
 
 // pacer decides when the frames of one connection enter its send buffer, after which their order is final. While the
 // window has room, they all do immediately. Otherwise they wait by flow, and the flows take turns as pongs make room.
@@ -69,7 +73,7 @@ func (p *pacer) admit(buf []byte, start int, flow Flow, bound int) (_ []byte, er
 	case n <= p.room():
 		p.skipped = 0
 	case flow == Urgent:
-	case b == nil && p.skipped+n <= max(windowMin, p.window.size()/4):
+	case b == nil && p.skipped+n <= max(skipBytesMin, p.window.size()/4):
 		p.skipped += n
 	case b != nil && p.waiting > bound, p.waiting > 2*bound:
 		return buf[:start], ErrFull

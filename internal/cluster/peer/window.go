@@ -10,13 +10,16 @@ import (
 )
 
 const (
-	windowMin     = 8 << 10
+	windowMin     = 4 << 10
 	windowInitial = 64 << 10
 	windowMax     = 16 << 20
 
 	// queueTarget is the time that bytes may wait in sockets and routers, where nothing can overtake them. A long link
 	// gets a quarter of its round trip instead, and an unsteady one a multiple of its jitter.
 	queueTarget = 5 * time.Millisecond
+	// narrowTarget replaces queueTarget below windowInitial. The queue is then in a slow link, where every hop of a
+	// request waits for it, and not in a busy receiver, which needs a backlog to work in batches.
+	narrowTarget = 2 * time.Millisecond
 	// outlier bounds the effect of one late pong on the estimates of an idle link.
 	outlier = 4 * queueTarget
 	// congestedAfter is how long every sample must exceed the target before the window shrinks. A busy CPU delays some
@@ -133,7 +136,7 @@ func (w *window) observe(p probe, arrived time.Duration, confirmed int64) {
 	// as far as this direction contributes to it, so that the peer's bulk traffic does not close this window.
 	w.forward += (forward - w.forward) / 16
 	queue := min(both, 2*max(forward, w.forward))
-	switch target := max(queueTarget, w.roundTrip.delay/4, 4*w.jitter); {
+	switch target := w.target(); {
 	case queue < target:
 		// The link carried load bytes in rtt. A traffic shaper lets a short burst pass at any rate, so the window at
 		// most doubles in a round trip.
@@ -148,6 +151,15 @@ func (w *window) observe(p probe, arrived time.Duration, confirmed int64) {
 			w.shrink(now, rtt-queue, target/2)
 		}
 	}
+}
+
+// target returns the acceptable time in queues.
+func (w *window) target() time.Duration {
+	least := queueTarget
+	if w.size() < windowInitial {
+		least = narrowTarget
+	}
+	return max(least, w.roundTrip.delay/4, 4*w.jitter)
 }
 
 // shrink ends a congested period with the window that should leave the given queue.
