@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 func (s *server) info(name string) *api.StreamInfo {
@@ -23,11 +24,9 @@ func (s *server) info(name string) *api.StreamInfo {
 // await waits until the stream is as it is to become, and then a while to see that it stays so.
 func (s *server) await(name string, is func(*api.StreamInfo) bool) *api.StreamInfo {
 	s.t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); !is(s.info(name)); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			b, _ := json.Marshal(s.info(name))
-			s.t.Fatalf("%s stays %s", name, b)
-		}
+	if wait.Poll(wait.Timeout, wait.Holds(func() bool { return is(s.info(name)) })) != nil {
+		b, _ := json.Marshal(s.info(name))
+		s.t.Fatalf("%s stays %s", name, b)
 	}
 	time.Sleep(50 * time.Millisecond)
 	i := s.info(name)

@@ -1,7 +1,6 @@
 package guide
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // The files in deploy/ start containers, which not every host can run. This test instead starts three processes with
@@ -100,25 +100,13 @@ func launch(t *testing.T, dir, config, env string) {
 	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	var log output
 	cmd := exec.Command(exe, "server", "--config", path)
-	cmd.Env, cmd.Stderr = append(os.Environ(), env), &log
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // It may have ended.
-		_ = cmd.Wait()
-		if t.Failed() {
-			t.Logf("%s:\n%s", env, log.String())
-		}
-	})
+	cmd.Env = append(os.Environ(), env)
+	process.Background(t, cmd)
 }
 
 // store puts a value into a bucket with three replicas, as soon as there are enough servers.
 func store(t *testing.T, urls string) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
 	nc, err := nats.Connect(urls, nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
@@ -128,18 +116,12 @@ func store(t *testing.T, urls string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for { // Each request has the client's own timeout: one that is lost in an election is never answered.
+	// Each request has the client's own timeout, because one that is lost in an election is never answered.
+	wait.Within(t, patience, "a put", func() error {
 		kv, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b", Replicas: 3})
 		if err == nil {
 			_, err = kv.PutString(t.Context(), "k", "v")
 		}
-		if err == nil {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			t.Fatal(err)
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
+		return err
+	})
 }

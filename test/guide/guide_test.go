@@ -27,6 +27,7 @@ import (
 
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // patience is the timeout of a command. It includes the time to compile a Go program.
@@ -237,17 +238,10 @@ func (r *reader) run(b block) {
 	}
 	cmd := exec.Command("sh", "-ec", "if [ -f .exported ]; then . ./.exported; fi\n"+b.text+"\nexport -p >.exported")
 	var out output
-	r.start(cmd, &out)
-	done := make(chan error, 1)
-	go func() { done <- cmd.Wait() }()
-	select {
-	case err := <-done:
-		if err != nil {
-			r.t.Fatalf("line %d: %v\n%s\n%s", b.line, err, b.text, out.String())
-		}
-	case <-time.After(patience):
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // Kill its children too.
-		r.t.Fatalf("line %d: no end after %s\n%s\n%s", b.line, patience, b.text, out.String())
+	p := r.start(cmd, &out)
+	if state, err := p.Wait(patience); err != nil || !state.Success() {
+		_ = syscall.Kill(-p.Pid(), syscall.SIGKILL) // Kill its children too.
+		r.t.Fatalf("line %d: %v, %v\n%s\n%s", b.line, state, err, b.text, out.String())
 	}
 	r.printed = out.String()
 }
@@ -260,19 +254,12 @@ func (r *reader) begin(b block, until []string) {
 	r.t.Helper()
 	cmd := exec.Command("sh", "-ec", b.text)
 	out := new(output)
-	r.start(cmd, out)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		_ = cmd.Wait() // It ends by a signal.
-	}()
+	p := r.start(cmd, out)
 	r.t.Cleanup(func() {
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) // Ctrl-C.
-		select {
-		case <-done:
-		case <-time.After(patience):
-			_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
-			<-done
+		_ = syscall.Kill(-p.Pid(), syscall.SIGINT) // Ctrl-C.
+		if _, err := p.Wait(patience); err != nil {
+			_ = syscall.Kill(-p.Pid(), syscall.SIGKILL)
+			<-p.Done()
 		}
 		if r.t.Failed() {
 			r.t.Logf("line %d: %s%s", b.line, b.text, out.String())
@@ -281,26 +268,21 @@ func (r *reader) begin(b block, until []string) {
 	missing := func(text string) bool {
 		return !strings.Contains(auditedWriter.ReplaceAllString(out.String(), ""), text)
 	}
-	for end := time.Now().Add(patience); slices.ContainsFunc(until, missing); time.Sleep(10 * time.Millisecond) {
-		select {
-		case <-done:
-			r.t.Fatalf("line %d: ended before %q", b.line, until)
-		default:
-		}
-		if time.Now().After(end) {
-			r.t.Fatalf("line %d: no %q after %s", b.line, until, patience)
-		}
+	if err := p.Poll(patience, wait.Holds(func() bool { return !slices.ContainsFunc(until, missing) })); err != nil {
+		r.t.Fatalf("line %d: waiting for %q: %v", b.line, until, err)
 	}
 }
 
-func (r *reader) start(cmd *exec.Cmd, out *output) {
+func (r *reader) start(cmd *exec.Cmd, out *output) *process.Program {
 	r.t.Helper()
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = r.dir, r.env, out, out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.WaitDelay = patience // A server may outlive its shell, and writes to its directory until it has stopped.
-	if err := cmd.Start(); err != nil {
+	p, err := process.Spawn(cmd, os.DevNull)
+	if err != nil {
 		r.t.Fatal(err)
 	}
+	return p
 }
 
 // output is what a command has printed so far.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 func TestReloadIsCheckedAndReported(t *testing.T) {
@@ -39,32 +40,25 @@ func TestReloadIsCheckedAndReported(t *testing.T) {
 		}
 		return string(out)
 	}
-	start := func(file string) *os.Process {
-		cmd := command("server -c " + file)
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
-		return cmd.Process
-	}
+	start := func(file string) *process.Program { return process.Background(t, command("server -c "+file)) }
 	write := func(file, text string) { os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600) }
 	client, _ := port.Address()
 	monitor, _ := port.Address()
 	hub, _ := port.Address()
 	await := func(path, prefix, suffix string) {
 		t.Helper()
-		for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		wait.True(t, fmt.Sprintf("%s...%s in %s", prefix, suffix, path), func() bool {
 			if r, err := http.Get("http://" + monitor + path); err == nil {
 				page, _ := io.ReadAll(r.Body)
 				r.Body.Close()
 				for line := range strings.SplitSeq(string(page), "\n") {
 					if strings.Contains(line, prefix) && strings.HasSuffix(line, suffix) {
-						return
+						return true
 					}
 				}
 			}
-		}
-		t.Fatalf("%s lacks %s...%s", path, prefix, suffix)
+			return false
+		})
 	}
 	for _, name := range []string{"own", "other/own"} { // With the same name, a client offers either authority's certificate.
 		exits(0, "init "+name+" --hosts 127.0.0.1,127.0.0.2,127.0.0.3")
