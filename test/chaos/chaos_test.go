@@ -137,7 +137,7 @@ func readStored(t *testing.T, server *process.Server, name string, from uint64) 
 		return nil, err
 	}
 	defer sub.Unsubscribe()
-	records := make([]ledger.Record, 0, info.State.LastSeq-from+1)
+	var records []ledger.Record
 	for revision := from - 1; revision < info.State.LastSeq; {
 		msg, err := sub.NextMsg(10 * time.Second)
 		if err != nil {
