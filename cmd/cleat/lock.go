@@ -158,9 +158,10 @@ func listLocks(ctx context.Context, r *clientRun, args []string) error {
 		return nil
 	}
 	t := r.style.NewTable("Locks in "+bucket, "Key", "Holder", "Token", "Since", "Lease", "Waiters")
+	named := func(value string) string { return cmp.Or(value, "(no value)") }
 	for _, l := range locks {
-		t.AppendRow([]any{l.Key, cli.Abbreviate(r.style.Display([]byte(l.Value))), l.Token, cli.Time(l.Since), cmp.Or(l.Lease, "none"),
-			strings.Join(l.Waiters, ", ")})
+		t.AppendRow([]any{l.Key, cli.Abbreviate(r.style.Display([]byte(named(l.Value)))), l.Token, cli.Time(l.Since), cmp.Or(l.Lease, "none"),
+			strings.Join(project(l.Waiters, named), ", ")})
 	}
 	cli.Render(r.out, t)
 	return nil

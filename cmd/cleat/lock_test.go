@@ -72,6 +72,18 @@ func (s *stage) revoke(key string) error {
 	return err
 }
 
+func TestLockListShowsContendersWithoutValues(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	for _, id := range []string{"a", "b", "c"} {
+		_, err := s.js.Conn().Request("$JS.API.CLEAT.LOCK.ACQUIRE.B.k", fmt.Appendf(nil, `{"id":%q,"ttl":%d}`, id, time.Hour), time.Minute)
+		s.check(err)
+	}
+	s.exits(s.start("list", "lock", "B", "--list"), 0)
+	if list := s.file("list"); strings.Count(list, "(no value)") != 3 {
+		t.Error(list)
+	}
+}
+
 func TestLockWaitersTakeTurns(t *testing.T) {
 	s := newStage(t, jetstream.KeyValueConfig{})
 	holder := s.start("holder", "elect", "B", "k", "first")

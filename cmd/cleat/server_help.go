@@ -98,6 +98,10 @@ Help:
     -h, --help                       Show this help
     -v, --version                    Show the version
         --help_tls                   Show how to configure TLS
+
+Examples:
+    EXE -c cleat.conf
+    EXE -c cleat.conf -t
 `
 
 // tlsUsageText tells of the tls block and what it can choose from.
