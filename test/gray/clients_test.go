@@ -100,11 +100,12 @@ func (c *clients) current() error {
 	return err
 }
 
-func (c *clients) lostLocks() int {
+func (c *clients) lostLocks(t *testing.T) int {
 	lost := strings.Count(c.elected.Log(), "leading with token") - 1
 	for _, p := range c.holders {
 		if p.Exited() {
 			lost++
+			t.Log(p.LogTail(3))
 		}
 	}
 	return lost

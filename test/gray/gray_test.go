@@ -197,7 +197,7 @@ func (c *cluster) endure(t *testing.T, f fault, victim int) {
 	check(t, err)
 	check(t, clients.current())
 
-	lost := clients.lostLocks()
+	lost := clients.lostLocks(t)
 	t.Logf("current after %.1f s; two puts and gets took %s before and %s afterward; %d of %d locks lost",
 		recovery.Seconds(), before.Round(100*time.Microsecond), after.Round(100*time.Microsecond), lost, len(c.Servers)+1)
 	if recovery > target || after > limit || lost > 0 {
@@ -246,5 +246,5 @@ func TestOverload(t *testing.T) {
 			t.Errorf("clients of %s moved", s.Name)
 		}
 	}
-	t.Logf("%d locks lost", clients.lostLocks())
+	t.Logf("%d locks lost", clients.lostLocks(t))
 }
