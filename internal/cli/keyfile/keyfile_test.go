@@ -81,6 +81,7 @@ func TestRead(t *testing.T) {
 		{"", "a: 1\npassword: !Tr0ub4dor", "line 2: unsupported YAML tag !Tr0ub4dor"},
 		{"", "rule: !important notice", "line 1: unsupported YAML tag"},
 		{"", "a: é\nrule: ! not this", "line 2: YAML reads ! as a tag"},
+		{"", "a: 'x\u2028 y'\nrule: ! not this", "line 3: YAML reads ! as a tag"},
 		{"", "a: &more words", "line 1: &more is a YAML anchor"},
 		{"", "a: 1\nb: *star", "line 2: unknown anchor"},
 		{"", "color: #ff0000", "line 1: color has no value"},

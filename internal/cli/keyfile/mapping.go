@@ -17,7 +17,7 @@ const (
 // readTree collects the keys of the parsed YAML or JSON documents of text.
 func readTree(text string, docs []*yaml.Node, format Format, o Options) (*File, error) {
 	f := newFile(format, o)
-	f.source = strings.Split(text, "\n")
+	f.source = strings.Split(yamlBreaks.Replace(text), "\n")
 	for _, doc := range docs {
 		f.visited -= countNodes(doc) // Only nodes reached through an alias count against the limit.
 	}

@@ -149,6 +149,9 @@ func explainYAML(text string, err error) error {
 	return errors.New(message)
 }
 
+// yamlBreaks normalizes everything that the parser counts as a line break, so that its line numbers index the source.
+var yamlBreaks = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u0085", "\n", "\u2028", "\n", "\u2029", "\n")
+
 // standardTags are the explicit YAML tags whose meaning is known.
 var standardTags = map[string]bool{
 	"!!str": true, "!!int": true, "!!float": true, "!!bool": true, "!!timestamp": true, "!!binary": true,
