@@ -78,7 +78,7 @@ func (c *trio) newAddress() string {
 
 // route puts a server on the cluster's network.
 func (c *trio) route(listen string, seeds ...string) *Route {
-	r := &Route{Cluster: "C", Listen: listen, Seeds: seeds}
+	r := &Route{Cluster: "C", Listen: listen, Seeds: slices.Clone(seeds)}
 	if c.net != nil {
 		host, _, _ := strings.Cut(listen, ":")
 		p := c.net.Plug(host)

@@ -66,8 +66,10 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// open starts a server, anew if it ran before: what it knew is gone.
+// open starts or restarts a server, without its previous state.
 func (w *world) open(i int) {
+	w.lines[i].mu.Lock() // The line delivers to w.at[i].
+	defer w.lines[i].mu.Unlock()
 	ctx := w.ctx
 	w.at[i] = New(Options{
 		FS: w.fs[i], Dir: "incoming", Ctx: ctx, Go: w.wg.Go, Rate: w.rate[i],
@@ -163,13 +165,13 @@ func (l *line) deliver() bool {
 		return true // The line broke meanwhile.
 	}
 	l.queue = l.queue[1:]
-	seen := l.seen
+	seen, receiver := l.seen, l.w.at[l.to]
 	l.mu.Unlock()
 	if seen != nil {
 		f = seen(f)
 	}
 	if f != nil {
-		if err := l.w.at[l.to].Receive(uint64(3-l.to), f); err != nil {
+		if err := receiver.Receive(uint64(3-l.to), f); err != nil {
 			l.w.t.Error(err)
 		}
 	}
