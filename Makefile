@@ -59,8 +59,10 @@ lint: ## Formatting and static analysis.
 api: ## Check that the public Go packages are compatible with the last release.
 	scripts/apidiff.sh 7d67b10d
 
+# -cpu 1: the timers of a synctest bubble share one race context in Go 1.26, so the detector crashes when two of them fire in
+# parallel (go.dev/issue/78156). It finds unsynchronized accesses on one processor too.
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
-	CGO_ENABLED=1 go run ./test/run -race -trimpath -tags pebblegozstd -short -vet=off -timeout 40m $(RACE)
+	CGO_ENABLED=1 go run ./test/run -race -cpu 1 -trimpath -tags pebblegozstd -short -vet=off -timeout 40m $(RACE)
 
 cores: build deps ## The client suites and the production scenario, on servers with eight processors, and so several shards for each account.
 	GOMAXPROCS=8 CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p 1 -parallel 4 -count=1 -short -vet=off -tags invariants \

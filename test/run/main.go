@@ -180,7 +180,7 @@ func (r *report) endTest(e event) {
 }
 
 // verdict matches the lines that a test wrote itself, also one that ran in a process of another.
-var verdict = regexp.MustCompile(`^\s*(\w+\.go:\d+: |--- (FAIL|SKIP): |panic: )`)
+var verdict = regexp.MustCompile(`^\s*(\w+\.go:\d+: |--- (FAIL|SKIP): |panic: |fatal error: |SIG[A-Z]+: |ThreadSanitizer: )`)
 
 // verdictsMax is how many such lines of one test the summary has: the first and the last ones.
 const verdictsMax = 16
@@ -214,6 +214,9 @@ func (r *report) endPackage(e event) {
 		for at, lines := range r.output {
 			if at.pkg == e.Package {
 				fmt.Fprint(r.w, strings.Join(lines, ""))
+				if slices.ContainsFunc(lines, verdict.MatchString) {
+					r.summarize(at)
+				}
 			}
 		}
 	}

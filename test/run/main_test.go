@@ -53,6 +53,12 @@ func TestReport(t *testing.T) {
 			{"Action":"fail","Package":"p"}`,
 			"0 passed, 1 failed, 0 skipped", "goroutine 1",
 		},
+		"crash": {
+			`{"Action":"output","Package":"p","Test":"A","Output":"SIGSEGV: segmentation violation\n"}
+			{"Action":"output","Package":"p","Test":"A","Output":"goroutine 1\n"}
+			{"Action":"fail","Package":"p"}`,
+			"failed: p A\n    SIGSEGV: segmentation violation\n0 passed, 1 failed, 0 skipped", "goroutine 1",
+		},
 		"build": {
 			`{"Action":"build-output","ImportPath":"p [p.test]","Output":"undefined: x\n"}
 			{"Action":"build-fail","ImportPath":"p [p.test]"}
