@@ -74,11 +74,11 @@ func sample(t *testing.T, encrypted bool) iter.Seq[int] {
 		return slices.Values([]int{*call})
 	}
 	calls := countCalls(t, encrypted)
-	every, first := *step, 1
+	every := *step
 	if every == 0 {
 		every = max(1, calls/shortRuns)
-		first += rand.IntN(every) // Each time others.
 	}
+	first := 1 + rand.IntN(every) // Successive runs cover different calls.
 	return func(yield func(int) bool) {
 		for k := first; k <= calls; k += every {
 			if !yield(k) {
