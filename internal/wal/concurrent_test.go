@@ -68,12 +68,15 @@ func TestWALConcurrent(t *testing.T) {
 		for g := GroupID(1); g < groups; g++ {
 			s, _ := l.State(g)
 			written := make(chan error, 1)
-			l.Submit([]Update{{Group: g, Entries: entries(g, s.Last+1, s.Last+4, 1, 200), Compact: Position{s.Last, 1}}}, func(err error) { written <- err })
+			l.Submit([]Update{{Group: g, Entries: entries(g, s.Last+1, s.Last+4, 1, 200), Compact: Position{s.Last, 1}}}, func(err error) {
+				pinned = l.w.active.number - l.w.firstSegment // Only the writer's goroutine may read these.
+				written <- err
+			})
 			if err := <-written; err != nil {
 				t.Fatal(err)
 			}
 		}
-		if pinned = l.w.active.number - l.w.firstSegment; pinned <= segmentsPinned+2 {
+		if pinned <= segmentsPinned+2 {
 			break
 		}
 	}
