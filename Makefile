@@ -5,7 +5,7 @@ GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 ACTIONLINT  := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 7d67b10d
+FROM        ?= 60f45c72
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 8f7d213,$(FROM)),,|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
@@ -57,7 +57,7 @@ lint: ## Formatting and static analysis.
 	go run $(ACTIONLINT) -shellcheck= -pyflakes=
 
 api: ## Check that the public Go packages are compatible with the last release.
-	scripts/apidiff.sh 7d67b10d
+	scripts/apidiff.sh 60f45c72
 
 # -cpu 1: the timers of a synctest bubble share one race context in Go 1.26, so the detector crashes when two of them fire in
 # parallel (go.dev/issue/78156). It finds unsynchronized accesses on one processor too.

@@ -20,7 +20,7 @@ run() {
     make upgrade
     return
   fi
-  for release in v03:93eccc63 v04:16227560 v05:7d67b10d; do
+  for release in v03:93eccc63 v04:16227560 v05:7d67b10d v06:60f45c72; do
     if [[ $flags == *"\$${release%:*}"* ]]; then
       scripts/released.sh "${release#*:}" "bin/cleat-${release#*:}" || return
       flags=${flags//"\$${release%:*}"/$PWD/bin/cleat-${release#*:}}

@@ -17,7 +17,7 @@ import (
 //	6  conditional commands about servers; members decide when to reset an in-memory stream; a redirected plan
 //	   can keep a replica
 //	7  and later: see the constants below
-const Format = 13
+const Format = 14
 
 // FormatBase is the oldest cluster format that is compatible with this build. Given the same commands, a server of that
 // format stores the same records as this build, so their replicas can be compared. A feature of a later format is used
