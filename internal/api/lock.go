@@ -25,6 +25,10 @@ const (
 	LockRenewalsMax   = 1024      // in one request
 	LockIDBytesMax    = 64
 	LockValueBytesMax = 4096
+
+	// A bucket remembers the id of a final release for LockDelayMax, unless LockFinalIDsMax newer ones displace it.
+	LockDelayMax    = 15 * time.Minute
+	LockFinalIDsMax = 65_536
 )
 
 // Errors about locks. nats-server does not use these codes.
@@ -34,6 +38,9 @@ var (
 
 	// ErrLockUnsupported tells a client to take the lock with ordinary writes instead.
 	ErrLockUnsupported = define(20082, 412, "the server cannot keep this lock: {reason}")
+
+	// ErrLockToken refuses a forced release, including the repetition of one that has succeeded.
+	ErrLockToken = define(20083, 409, "the server has no holder of this lock with token {token}")
 )
 
 // The states of a contender.
@@ -50,12 +57,16 @@ const (
 	LockReasonHeld     = "held"     // another contender holds it
 	LockReasonOccupied = "occupied" // the key has a value that is not a lock
 	LockReasonDeposed  = "deposed"  // the lock was taken from its holder, which may still run
+	LockReasonFinal    = "final"    // its id was retired by a final release
 
 	// With these reasons the lock is probably free, and the server is waiting to be sure.
 	LockReasonAbandoned = "abandoned" // a holder that uses ordinary writes seems dead
 	LockReasonTurn      = "turn"      // a waiter that uses ordinary writes is first, unless it is dead
 	LockReasonEpoch     = "epoch"     // a holder from before the bucket's current epoch may still run
 )
+
+// LockHintOccupied explains LockReasonOccupied to a user.
+const LockHintOccupied = "the key holds data, which a lock never replaces; lock another key, or delete this one"
 
 // LockAcquireRequest takes a lock or joins its queue. Repeating it keeps the contender's place, TTL and value, and renews
 // its lease.
@@ -75,8 +86,9 @@ type LockAcquireRequest struct {
 	HolderTTL time.Duration `json:"holder_ttl,omitempty"`
 }
 
-// LockWaitRequest is answered when a contender's state changes, and at the latest after Wait. It renews nothing, and an
-// unchanged state in its reply may be stale. It fails with ErrUnavailable when the bucket's leader changes.
+// LockWaitRequest is answered when a contender's state changes, when its reason becomes LockReasonOccupied, and at the
+// latest after Wait. It renews nothing, and an unchanged state in its reply may be stale. It fails with ErrUnavailable
+// when the bucket's leader changes.
 type LockWaitRequest struct {
 	ID    string        `json:"id"`
 	Token uint64        `json:"token,omitempty"` // the state that the contender knows: 0 while it waits
@@ -85,8 +97,21 @@ type LockWaitRequest struct {
 }
 
 // LockReleaseRequest gives up a lock or a place in its queue.
+//
+// Release 0.6 refuses Token, Final and Force with ErrInvalidJSON. Until an upgrade from it is complete, newer servers
+// ignore Token and Final, and refuse Force with ErrLockUnsupported.
 type LockReleaseRequest struct {
 	ID string `json:"id"`
+
+	// Token limits the release to one hold, so that a delayed copy cannot end a later hold with the same ID.
+	Token uint64 `json:"token,omitempty"`
+
+	// Final retires the ID, so that a delayed acquire cannot take the lock again. It is needed only if an acquire was not
+	// answered.
+	Final bool `json:"final,omitempty"`
+
+	// Force releases the holder that has Token, without its ID and without waiting for it to stop.
+	Force bool `json:"force,omitempty"`
 
 	// Abandon is for a gateway whose caller has hung up: the lease in the reply that it could not deliver. A held lock is then
 	// kept if the acquire was repeated, because the caller may have received the token in another reply.
@@ -99,6 +124,7 @@ type LockStatus struct {
 	Token     uint64        `json:"token,omitempty"`      // while it holds the lock
 	Lease     string        `json:"lease,omitempty"`      // while it holds or waits
 	Reason    string        `json:"reason,omitempty"`     // why it does not hold the lock, if that is known
+	Hint      string        `json:"hint,omitempty"`       // what a user must do, if waiting will not help
 	HolderTTL time.Duration `json:"holder_ttl,omitempty"` // of the holder that it waits for
 }
 
@@ -133,6 +159,7 @@ type LockListRequest struct {
 }
 
 // LockInfo describes a lock that has a holder or waiters on the server. It omits contenders that use ordinary writes.
+// Token and Value also describe a deposed holder, for as long as it blocks the lock.
 type LockInfo struct {
 	Key     string   `json:"key"`
 	Reason  string   `json:"reason"` // why the lock is not free
@@ -179,6 +206,12 @@ func (q *LockWaitRequest) Problem() string { return lockProblem(q.ID, q.Wait) }
 
 // Problem returns why the request is invalid, or "".
 func (q *LockReleaseRequest) Problem() string {
+	if q.Force {
+		if q.Token == 0 || q.ID != "" || q.Final || q.Abandon != "" {
+			return "force needs the holder's token, and excludes the other fields"
+		}
+		return ""
+	}
 	if q.Abandon != "" {
 		if _, ok := ParseLeaseID(q.Abandon); !ok {
 			return "abandon must be a lease id"

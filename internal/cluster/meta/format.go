@@ -82,6 +82,8 @@ const (
 	FormatFeed = 13 // mirrors repeat the removals of their origins, and copies record what they have missed
 
 	FormatLocks = 13 // the state machine keeps locks and their queues
+
+	FormatSafeLocks = 14 // locks never replace data, ignore delayed requests, and remove their own revisions
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
@@ -114,6 +116,7 @@ var Protections = []Protection{
 	{FormatOrigins, "audit records for stream purges of a key, and denials in tags that ignore case for leases"},
 	{FormatConditions, "transactions without allow_atomic or check markers, and concurrent edits of a bucket that all take effect"},
 	{FormatLocks, "lock requests; clients take locks with ordinary writes until then"},
+	{FormatSafeLocks, "locks that never replace data, ignore delayed requests and leave no markers; forced releases"},
 	{FormatFeed, "immediate removals in mirrors, and a lasting record of the changes that a copy has missed"},
 	{FormatEvents, "records of stream purges and edits in a bucket's log"},
 	{FormatSteps, "expiry and trimming in small steps, and strict resumes that are refused only for the watched keys"},
