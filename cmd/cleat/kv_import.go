@@ -229,7 +229,7 @@ func reportImport(r *clientRun, bucket string, changes []kvclient.Change, result
 			text := err.Error()
 			if errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
 				text = "changed by another client after the preview"
-			} else if natskv.Conflict(err) {
+			} else if natskv.WrongRevision(err) {
 				text = "a key of the import was changed by another client after the preview"
 			} else if first == nil && !errors.Is(err, kvclient.ErrSkipped) {
 				first = kvclient.Explain(err, bucket, c.Key)

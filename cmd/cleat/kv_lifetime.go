@@ -130,7 +130,7 @@ func (r *clientRun) touch(ctx context.Context, bucket, key string) (uint64, erro
 		}
 		owned := e.Header.Get(api.HeaderSession) != ""
 		e.Header = touchedHeader(e.Header)
-		if revision, err := b.Write(ctx, e, &e.Revision); !natskv.Conflict(err) {
+		if revision, err := b.Write(ctx, e, &e.Revision); !natskv.WrongRevision(err) {
 			if err == nil && owned {
 				r.Warn("key " + key + " is ephemeral and now belongs to this command's connection, so it will be deleted after the command ends")
 			}

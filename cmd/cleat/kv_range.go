@@ -100,7 +100,7 @@ func explainDeleteKeys(err error, bucket, filter string) error {
 	switch {
 	case natskv.Denied(err):
 		return &cli.Error{Code: cli.ExitAuth, Err: err, Hints: []string{"connect as a user with this permission: --user, --creds, --nkey or --context"}}
-	case natskv.Unsupported(err):
+	case natskv.NoSuchRequest(err):
 		return &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support deleting by filter"),
 			Hints: []string{"all servers must be cleat servers at format 8 or later: cleat cluster upgrade status"}}
 	}

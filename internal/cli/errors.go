@@ -123,7 +123,7 @@ func ExitCode(err error) int {
 	switch {
 	case err == nil:
 		return ExitOK
-	case natskv.Unanswered(err): // The server ignored an extension request.
+	case natskv.NoResponders(err): // The server ignored an extension request.
 		return ExitUnavailable
 	}
 	return ExitGeneral

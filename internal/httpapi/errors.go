@@ -76,7 +76,7 @@ func statusOf(err error) int {
 
 // unlessUnknown returns the error of a write, with status 504 if the write may have been applied.
 func unlessUnknown(err error) error {
-	if natskv.Rejected(err) {
+	if natskv.NoEffect(err) {
 		return err
 	}
 	return failf(http.StatusGatewayTimeout, "the outcome of the write is unknown: %v", err)

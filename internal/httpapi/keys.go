@@ -106,11 +106,11 @@ func (c *call) write(e *natskv.Entry) error {
 			c.setETag(revision)
 			writeJSON(c.w, http.StatusOK, keyRecord{c.key, revision})
 			return nil
-		case !natskv.Rejected(err):
+		case !natskv.NoEffect(err):
 			return unlessUnknown(err)
-		case unmet != nil && natskv.Conflict(err):
+		case unmet != nil && natskv.WrongRevision(err):
 			return unmet
-		case !natskv.Conflict(err) || final:
+		case !natskv.WrongRevision(err) || final:
 			return c.bucket.ExplainUnanswered(ctx, err)
 		}
 	}

@@ -69,7 +69,7 @@ func (c *call) transact() (err error) {
 		writeJSON(c.w, http.StatusOK, txnRecord{Revision: &revision, Changes: changes})
 	case natskv.HasCode(err, api.ErrAtomicDuplicateID.ErrCode):
 		writeJSON(c.w, http.StatusOK, txnRecord{Duplicate: true})
-	case natskv.Conflict(err):
+	case natskv.WrongRevision(err):
 		return c.explainConflict(ctx, ops, err)
 	default:
 		return unlessUnknown(err)

@@ -47,7 +47,7 @@ func (a *Attempts) Do(ctx context.Context, fn func(context.Context) error) error
 	limited, cancel := context.WithTimeout(context.WithValue(ctx, attemptsKey{}, a), a.timeout)
 	defer cancel()
 	err := fn(limited)
-	if err == nil || Conflict(err) || ctx.Err() != nil || at.failover(ctx, err, a.persistent(at)) {
+	if err == nil || WrongRevision(err) || ctx.Err() != nil || at.failover(ctx, err, a.persistent(at)) {
 		a.failing = time.Time{}
 	}
 	return err

@@ -116,7 +116,7 @@ func ShortestTTL(c *jetstream.StreamConfig) time.Duration {
 }
 
 // Write stores an entry's key, value, header and operation, and returns the new revision. If expected is not nil, the
-// key must be at that revision. After an error, the write may still have been applied, unless Rejected(err) is true.
+// key must be at that revision. After an error, the write may still have been applied, unless NoEffect(err) is true.
 func (b *Bucket) Write(ctx context.Context, e *Entry, expected *uint64) (uint64, error) {
 	return reroute(ctx, b.js, writesKey, func() (uint64, error) { return b.publish(ctx, b.message(e, expected)) })
 }

@@ -19,7 +19,7 @@ func (b *Bucket) Compact(ctx context.Context) error {
 	for req := (api.CompactRequest{}); ; {
 		var batch api.CompactResponse
 		switch err := b.request(ctx, api.CompactSubject, ">", req, &batch); {
-		case Unsupported(err), Denied(err):
+		case NoSuchRequest(err), Denied(err):
 			return b.purgeMarkers(ctx, cmp.Or(b.Info.TimeStamp, time.Now()))
 		case err != nil, batch.Remaining.From > batch.Remaining.To:
 			return err

@@ -152,7 +152,7 @@ func classifyReply(e *jetstream.APIError) Class {
 }
 
 // Temporary reports whether the same request may succeed later, for example after a failover. A write may be repeated
-// only if it is also Rejected, or if repeating it is harmless.
+// only if NoEffect also holds, or if repeating it is harmless.
 func Temporary(err error) bool {
 	class := Classify(err)
 	return class == ClassBusy || class == ClassUnavailable || class == ClassNoReply
@@ -165,31 +165,31 @@ func Recoverable(err error) bool {
 	return Temporary(err) || class == ClassNoResponder || class == ClassFull || class == ClassInternal
 }
 
-// Rejected reports whether an error proves that the request had no effect, and never will.
-func Rejected(err error) bool {
+// NoEffect reports whether an error proves that the request had no effect, and never will.
+func NoEffect(err error) bool {
 	switch Classify(err) {
 	case ClassCanceled, ClassNoReply:
 		return false
 	case ClassOther:
-		return Answered(err) || errors.Is(err, nats.ErrMaxPayload)
+		return IsAPIError(err) || errors.Is(err, nats.ErrMaxPayload)
 	}
 	return true
 }
 
-// Refused reports whether a request was rejected for a reason other than an outage. A missing responder may be
-// either.
-func Refused(err error) bool {
-	return Rejected(err) && !Temporary(err) && Classify(err) != ClassNoResponder
+// Permanent reports whether a request had no effect, for a reason that a retry does not remove. That excludes a missing
+// responder, which may be an outage.
+func Permanent(err error) bool {
+	return NoEffect(err) && !Temporary(err) && Classify(err) != ClassNoResponder
 }
 
-// Answered reports whether err is a reply of the JetStream API.
-func Answered(err error) bool { return errors.As(err, new(*jetstream.APIError)) }
+// IsAPIError reports whether err is an error reply of the JetStream API.
+func IsAPIError(err error) bool { return errors.As(err, new(*jetstream.APIError)) }
 
 // Denied reports whether a request failed because the user lacks a subject permission or a grant.
 func Denied(err error) bool { return Classify(err) == ClassDenied }
 
-// Conflict reports whether a write failed because the key was not at the expected revision.
-func Conflict(err error) bool {
+// WrongRevision reports whether a write failed because the key was not at the expected revision.
+func WrongRevision(err error) bool {
 	return HasCode(err, jetstream.JSErrCodeStreamWrongLastSequence, jetstream.JSErrCodeStreamWrongLastSequenceConstant)
 }
 
@@ -199,14 +199,13 @@ func HasCode[C ~uint16](err error, codes ...C) bool {
 	return ok && slices.Contains(codes, C(reply.ErrorCode))
 }
 
-// Unsupported reports whether a multi-key request failed because the server or the cluster's format does not support
-// it.
-func Unsupported(err error) bool {
+// NoSuchRequest reports whether the server, or the cluster's format, does not know a request about several keys.
+func NoSuchRequest(err error) bool {
 	return errors.Is(err, nats.ErrNoResponders) || HasCode(err, api.ErrRequiredAPILevel.ErrCode)
 }
 
-// Unanswered reports whether a write failed because no stream has its subject.
-func Unanswered(err error) bool {
+// NoResponders reports whether nothing serves a request's subject. Unlike after a timeout, the request had no effect.
+func NoResponders(err error) bool {
 	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, jetstream.ErrNoStreamResponse)
 }
 

@@ -43,8 +43,8 @@ func TestClassify(t *testing.T) {
 		{reply(api.ErrKeysDenied), ClassDenied, false, true},
 	} {
 		err := fmt.Errorf("wrapped: %w", tc.err)
-		if Classify(err) != tc.class || Temporary(err) != tc.temporary || Rejected(err) != tc.rejected {
-			t.Errorf("%+v: class %d, temporary %t, rejected %t", tc, Classify(err), Temporary(err), Rejected(err))
+		if Classify(err) != tc.class || Temporary(err) != tc.temporary || NoEffect(err) != tc.rejected {
+			t.Errorf("%+v: class %d, temporary %t, rejected %t", tc, Classify(err), Temporary(err), NoEffect(err))
 		}
 	}
 }

@@ -35,7 +35,7 @@ func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, 
 		}
 		var page api.RangeResponse
 		switch err := b.request(ctx, api.RangeSubject, o.Filter, req, &page); {
-		case Unsupported(err), Denied(err):
+		case NoSuchRequest(err), Denied(err):
 			return b.scanPage(ctx, o)
 		case err != nil:
 			return nil, false, err

@@ -78,7 +78,7 @@ func (a API) KeepLease(ctx context.Context, bucket string, lease api.LeaseInfo, 
 			return nil
 		case err == nil:
 			pause = interval - time.Since(sent)
-		case a.conn.IsClosed(), !Temporary(err) && !Unanswered(err): // A server that is starting has no responder yet.
+		case a.conn.IsClosed(), !Temporary(err) && !NoResponders(err): // A server that is starting has no responder yet.
 			return err
 		default:
 			pause = retry

@@ -38,7 +38,7 @@ var ErrMirrorOfMirror = errors.New("a mirror of a mirror accepts no writes")
 // and for other errors, it returns err. Clients send a mirror's writes to its origin, and no further.
 func (b *Bucket) ExplainUnanswered(ctx context.Context, err error) error {
 	m := b.Info.Config.Mirror
-	if m == nil || !Unanswered(err) {
+	if m == nil || !NoResponders(err) {
 		return err
 	}
 	name := strings.TrimPrefix(m.Name, kv.StreamName(""))

@@ -98,7 +98,7 @@ func (b *Bucket) ChangesPage(ctx context.Context, filter string, req api.ReadAtR
 		return page, jetstream.ErrInvalidKey
 	}
 	err = b.request(ctx, api.ReadAtSubject, filter, req, &page)
-	if Classify(err) != ClassNoResponder && Unsupported(err) && !Denied(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) ||
+	if Classify(err) != ClassNoResponder && NoSuchRequest(err) && !Denied(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) ||
 		err == nil && page.Remaining == nil {
 		err = ErrNoChanges
 	}

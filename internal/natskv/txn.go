@@ -57,7 +57,7 @@ func (b *Bucket) Origin(ctx context.Context) (_ *Bucket, err error) {
 
 // Commit applies one or more steps atomically, and returns the revision of the last write. Without writes, it returns
 // a revision at which the checks held. b must be an Origin. After an error, the transaction may still have been applied,
-// unless Rejected(err) is true.
+// unless NoEffect(err) is true.
 func (b *Bucket) Commit(ctx context.Context, ops []Op) (revision uint64, err error) {
 	if b.reportsHistory {
 		revision, err = b.commit(ctx, members(ops))
@@ -155,7 +155,7 @@ func (b *Bucket) commit(ctx context.Context, batch []member) (revision uint64, e
 		revision, err = reroute(ctx, b.js, writesKey, func() (uint64, error) { return b.sendBatch(ctx, messages) })
 		return err
 	})
-	if largest != nil && Answered(err) {
+	if largest != nil && IsAPIError(err) {
 		largest.Err = err
 		return 0, largest
 	}

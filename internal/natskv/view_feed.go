@@ -106,7 +106,7 @@ func (v *view) resume(ctx context.Context) error {
 	at := v.at
 	w, err := v.bucket.Watch(ctx, WatchOptions{Filter: v.filter, From: at.revision + 1, feed: true})
 	if err != nil {
-		if Rejected(err) && !Temporary(err) {
+		if NoEffect(err) && !Temporary(err) {
 			v.at = feedPosition{}
 		}
 		return err

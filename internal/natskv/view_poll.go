@@ -51,7 +51,7 @@ func (v *view) complete(ctx context.Context, w *Watcher) (bool, error) {
 		Skips uint64 `json:"num_skips"`
 	}
 	err := v.bucket.js.Request(ctx, "CONSUMER.INFO."+v.bucket.Info.Config.Name+"."+w.consumer, nil, &info)
-	if v.blind = Denied(err); Rejected(err) {
+	if v.blind = Denied(err); NoEffect(err) {
 		return false, nil
 	}
 	return err == nil && info.Skips == 0, err

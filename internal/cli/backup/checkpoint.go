@@ -213,7 +213,7 @@ func (w *writer) copyWithRetries(ctx context.Context, name string, p *positions)
 	err = natskv.Retry{
 		Attempts: copyAttempts,
 		While: func(err error) bool { // A continuous backup retries at its next checkpoint.
-			return !w.head.Follow && !natskv.Refused(err) && !errors.As(err, new(targetError)) && !errors.As(err, new(*fs.PathError))
+			return !w.head.Follow && !natskv.Permanent(err) && !errors.As(err, new(targetError)) && !errors.As(err, new(*fs.PathError))
 		},
 		Retrying: func(err error) { w.notify(fmt.Sprintf("%s: the copy failed, will retry: %v", name, err)) },
 	}.Do(ctx, func() error {

@@ -81,7 +81,7 @@ func (f *Follower) createLockBucket(ctx context.Context) error {
 		if err == nil || errors.Is(err, jetstream.ErrBucketExists) {
 			return nil
 		}
-		if !natskv.Refused(err) {
+		if !natskv.Permanent(err) {
 			break
 		}
 	}

@@ -70,7 +70,7 @@ func (w *writer) catchUp(ctx context.Context, t *track, info *api.StreamInfo) er
 				return nil
 			case unavailable == nil:
 				return errUnexplainedRemoval
-			case natskv.Answered(unavailable) && natskv.Refused(unavailable):
+			case natskv.IsAPIError(unavailable) && natskv.Permanent(unavailable):
 				return breakError{fmt.Errorf("cannot resume after revision %d: %w", t.last, unavailable)}
 			}
 			return unavailable

@@ -84,7 +84,7 @@ func (w *writer) checkResume(ctx context.Context, t *track, info *api.StreamInfo
 func (w *writer) listRevisions(ctx context.Context, t *track, after uint64, visit func(*storage.Message) bool) error {
 	list, err := startListing(ctx, w.source, t.base.Config.Name, after, w.buffered)
 	if err != nil {
-		if natskv.Answered(err) && natskv.Refused(err) {
+		if natskv.IsAPIError(err) && natskv.Permanent(err) {
 			err = breakError{fmt.Errorf("cannot check revision %d: %w", t.last, err)}
 		}
 		return err

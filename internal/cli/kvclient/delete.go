@@ -39,7 +39,7 @@ func (c Client) DeleteKeys(ctx context.Context, b *natskv.Bucket, filter string,
 		}
 		if err == nil {
 			keys++
-		} else if !natskv.Conflict(err) {
+		} else if !natskv.WrongRevision(err) {
 			return keys, revision, err
 		}
 	}

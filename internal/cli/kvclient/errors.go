@@ -46,7 +46,7 @@ func Explain(err error, bucket, key string) error {
 	case errors.Is(err, jetstream.ErrKeyNotFound), errors.Is(err, jetstream.ErrKeyDeleted):
 		return advise(cli.ExitNotFound, "key not found: "+name,
 			"list keys: cleat kv ls "+bucket, "check whether it was deleted: cleat kv history "+cli.Words(bucket, key))
-	case natskv.Conflict(err):
+	case natskv.WrongRevision(err):
 		return conflict(err, bucket, key)
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
 		return advise(cli.ExitAuth, err.Error(),
@@ -56,7 +56,7 @@ func Explain(err error, bucket, key string) error {
 			Hints: []string{"JetStream is disabled on the server (nats-server needs -js), or the bucket has no leader"}}
 	case errors.Is(err, nats.ErrMaxPayload):
 		return advise(cli.ExitGeneral, err.Error(), "the server's max_payload limits the size of a value")
-	case cli.ExitCode(err) == cli.ExitUnavailable && !natskv.Answered(err):
+	case cli.ExitCode(err) == cli.ExitUnavailable && !natskv.IsAPIError(err):
 		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("no reply: %w", err), Hints: []string{
 			"the outcome of a write is unknown; to wait longer, pass --timeout 30s"}}
 	}

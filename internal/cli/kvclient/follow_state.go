@@ -58,7 +58,7 @@ func (w *stateWatch) run(ctx context.Context, changed func(State)) error {
 	backoff := natskv.Backoff{Max: 5 * time.Second}
 	for !w.Conn.IsClosed() {
 		err := w.follow(ctx, changed)
-		if ctx.Err() != nil || natskv.Refused(err) && w.state.snapshot == nil {
+		if ctx.Err() != nil || natskv.Permanent(err) && w.state.snapshot == nil {
 			return Explain(cmp.Or(ctx.Err(), err), w.Bucket, w.Filter)
 		}
 		w.report(err)
@@ -78,7 +78,7 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 	}
 	var last *natskv.Snapshot
 	w.bucket.FollowView(ctx, w.Filter, func(s *natskv.Snapshot, err error) {
-		if err != nil && w.state.snapshot == nil && natskv.Refused(err) {
+		if err != nil && w.state.snapshot == nil && natskv.Permanent(err) {
 			failure = err
 			stop()
 		}

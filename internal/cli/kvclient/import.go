@@ -120,7 +120,7 @@ type ChangeResult struct {
 }
 
 // Unknown reports whether the write got no answer, so that it may have been stored.
-func (r ChangeResult) Unknown() bool { return r.Err != nil && !natskv.Rejected(r.Err) && !r.definite }
+func (r ChangeResult) Unknown() bool { return r.Err != nil && !natskv.NoEffect(r.Err) && !r.definite }
 
 // Below returns the filter for the keys that match pattern and are below prefix, or "" if there can be none.
 func Below(prefix, pattern string) string {

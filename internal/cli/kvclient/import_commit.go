@@ -182,7 +182,7 @@ func (p *Import) explain(ctx context.Context, err error) error {
 			e.Hints = append(e.Hints, key+": changed by another client after the preview")
 		}
 		return cli.WithHints(e, again)
-	case !natskv.Rejected(err):
+	case !natskv.NoEffect(err):
 		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("the outcome of the import is unknown: %w", err),
 			Hints: []string{"it is one transaction, so either all of its changes are made or none", again}}
 	}

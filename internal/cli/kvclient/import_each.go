@@ -43,7 +43,7 @@ func (p *Import) applyEach(ctx context.Context) []ChangeResult {
 		}
 		writers.Wait()
 	}
-	if i := slices.IndexFunc(results, func(r ChangeResult) bool { return natskv.Unanswered(r.Err) }); i >= 0 {
+	if i := slices.IndexFunc(results, func(r ChangeResult) bool { return natskv.NoResponders(r.Err) }); i >= 0 {
 		err := p.writer.client.ExplainWrite(ctx, results[i].Err, p.writer.bucket.Name, p.Changes[i].Key)
 		results[i] = ChangeResult{Err: err, definite: true}
 	}
@@ -60,7 +60,7 @@ func (w *Writer) apply(ctx context.Context, change *Change) (uint64, error) {
 	}
 	e := natskv.Entry{Key: change.Key, Value: change.After}
 	written, err := w.send(ctx, e, &revision)
-	if natskv.Conflict(err) && revision != 0 && !change.Exists() { // The marker may have been compacted.
+	if natskv.WrongRevision(err) && revision != 0 && !change.Exists() { // The marker may have been compacted.
 		written, err = w.send(ctx, e, new(uint64))
 	}
 	return mismatch(written, err)

@@ -17,7 +17,7 @@ import (
 
 // ExplainWrite is like Explain, for a write. If a write to a mirror got no answer, the error names the mirror's origin.
 func (c Client) ExplainWrite(ctx context.Context, err error, bucket, key string) error {
-	if natskv.Unanswered(err) {
+	if natskv.NoResponders(err) {
 		if b, failed := natskv.Open(ctx, c.JS, bucket); failed == nil && b.Info.Config.Mirror != nil {
 			e := &cli.Error{Code: cli.ExitUnavailable, Err: b.ExplainUnanswered(ctx, err), Hints: []string{"show its origin: cleat kv info " + bucket}}
 			if errors.Is(e.Err, natskv.ErrMirrorOfMirror) {

@@ -199,7 +199,7 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 			ops[i].Splittable = true
 		}
 		revision, err := b.Commit(ctx, ops)
-		if natskv.Conflict(err) && forgetCompacted(ctx, b, plan.Changes[len(results):][:len(batch)]) {
+		if natskv.WrongRevision(err) && forgetCompacted(ctx, b, plan.Changes[len(results):][:len(batch)]) {
 			continue
 		}
 		if err != nil {
@@ -234,7 +234,7 @@ func (c Past) explainRoll(err error) error {
 	var largest *natskv.PartsError
 	var refused *jetstream.APIError
 	switch {
-	case natskv.Conflict(err):
+	case natskv.WrongRevision(err):
 		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the rollback was previewed", c.Bucket)}
 	case !errors.As(err, &largest) || !errors.As(err, &refused):
 		return Explain(err, c.Bucket, "")

@@ -48,7 +48,7 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 		revision, err = b.CommitWithCarriedChecks(ctx, ops)
 	}
 	switch {
-	case natskv.Conflict(err):
+	case natskv.WrongRevision(err):
 		return nil, explainTransaction(ctx, b, steps, err)
 	case tooLarge(err):
 		longest := slices.MaxFunc(steps, func(a, b Step) int { return len(a.value) - len(b.value) })

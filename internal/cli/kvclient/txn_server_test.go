@@ -27,7 +27,7 @@ func TestConditionsAtEachFormat(t *testing.T) {
 			text, fails := strings.CutPrefix(line, "!")
 			steps, err := ParseTransaction([]byte(strings.ReplaceAll(text, ";", "\n")))
 			b.check(err)
-			if _, err = b.Transact(b.ctx, "B", steps); fails && !natskv.Conflict(err) || !fails && err != nil {
+			if _, err = b.Transact(b.ctx, "B", steps); fails && !natskv.WrongRevision(err) || !fails && err != nil {
 				t.Errorf("held %t: %s: %v", held, line, err)
 			}
 		}
@@ -141,7 +141,7 @@ func TestWriteOnlyUsers(t *testing.T) {
 			for _, expected := range []uint64{revision, revision + 1} {
 				steps, err := ParseTransaction(fmt.Appendf(nil, "check secret %d\n%s", expected, writes))
 				b.check(err)
-				if _, err = c.Transact(b.ctx, "B", steps); expected == revision && err != nil || expected != revision && !natskv.Conflict(err) {
+				if _, err = c.Transact(b.ctx, "B", steps); expected == revision && err != nil || expected != revision && !natskv.WrongRevision(err) {
 					t.Errorf("%s: check for revision %d at %d with %q: %v", user, expected, revision, writes, err)
 				}
 			}

@@ -68,7 +68,7 @@ func (w *Writer) Update(ctx context.Context, key string, value []byte, revision 
 
 // mismatch marks a conflict as that of an update, which Explain tells from that of a create.
 func mismatch(revision uint64, err error) (uint64, error) {
-	if natskv.Conflict(err) {
+	if natskv.WrongRevision(err) {
 		err = fmt.Errorf("%w: %w", err, jetstream.ErrKeyRevisionMismatch)
 	}
 	return revision, err
@@ -78,9 +78,9 @@ func mismatch(revision uint64, err error) (uint64, error) {
 func (w *Writer) Create(ctx context.Context, key string, value []byte) (uint64, error) {
 	e := natskv.Entry{Key: key, Value: value}
 	revision, err := w.write(ctx, e, new(uint64))
-	if natskv.Conflict(err) {
+	if natskv.WrongRevision(err) {
 		if last, failed := w.bucket.Last(ctx, key); failed == nil && !last.Exists() {
-			if revision, err = w.write(ctx, e, &last.Revision); natskv.Conflict(err) { // The marker may have been compacted.
+			if revision, err = w.write(ctx, e, &last.Revision); natskv.WrongRevision(err) { // The marker may have been compacted.
 				return w.write(ctx, e, new(uint64))
 			}
 		}
@@ -123,7 +123,7 @@ func (w *Writer) send(ctx context.Context, e natskv.Entry, expected *uint64) (ui
 	e.Header = w.client.header()
 	for retries := 0; ; retries++ {
 		revision, err := w.bucket.Write(ctx, &e, expected)
-		if !natskv.Unanswered(err) {
+		if !natskv.NoResponders(err) {
 			return revision, err
 		}
 		if retries == jetstream.DefaultPubRetryAttempts || !loop.Sleep(ctx, jetstream.DefaultPubRetryWait) {

@@ -136,7 +136,7 @@ func (c *contender) wait(ctx context.Context) error {
 			err = c.refresh(ctx)
 		}
 		switch failure = nil; {
-		case err == nil, natskv.Conflict(err), ctx.Err() != nil:
+		case err == nil, natskv.WrongRevision(err), ctx.Err() != nil:
 		case !c.transient(ctx, err):
 			return err
 		default:
@@ -232,7 +232,7 @@ func (c *contender) claim(ctx context.Context) error {
 	err := c.writeGuard(ctx)
 	if err == nil {
 		switch err = c.writeValue(ctx, 0); {
-		case !natskv.Conflict(err):
+		case !natskv.WrongRevision(err):
 		case previous.Leased && previous.ID != c.id:
 			// The watch lagged behind: the key is still held, so this contender has not waited for its holder. Restore
 			// that holder's guard.
@@ -244,7 +244,7 @@ func (c *contender) claim(ctx context.Context) error {
 		}
 	}
 	switch {
-	case natskv.Conflict(err) && !c.owns():
+	case natskv.WrongRevision(err) && !c.owns():
 		_ = c.revokeLease(ctx) // If this fails, the next claim reuses the lease.
 	case natskv.LeaseEnded(err), err == nil && !fresh():
 		return ErrSlow
@@ -275,7 +275,7 @@ func (c *contender) writeGuard(ctx context.Context) error {
 // if it replaces an older revision. In a bucket with history that requires a purge, so releaseGuard falls back to one.
 func (c *contender) releaseGuard(ctx context.Context) error {
 	err := c.swap(ctx, &natskv.Entry{Key: c.Key + guardSuffix, Operation: kv.Delete})
-	if natskv.Refused(err) && !natskv.Conflict(err) {
+	if natskv.Permanent(err) && !natskv.WrongRevision(err) {
 		err = c.swap(ctx, &natskv.Entry{Key: c.Key + guardSuffix, Operation: kv.Purge})
 	}
 	return err
@@ -344,7 +344,7 @@ func (c *contender) editQueue(ctx context.Context, edit func([]string) []string)
 	for {
 		before := c.queue()
 		after := edit(slices.Clone(before))
-		if len(after) == len(before) || !natskv.Conflict(c.swapMarker(ctx, queueSuffix, after, nil)) {
+		if len(after) == len(before) || !natskv.WrongRevision(c.swapMarker(ctx, queueSuffix, after, nil)) {
 			return
 		}
 	}
@@ -377,7 +377,7 @@ func (c *contender) leave() error {
 		default:
 			return nil
 		}
-		if err != nil && !natskv.Conflict(err) {
+		if err != nil && !natskv.WrongRevision(err) {
 			if ctx.Err() != nil || !c.transient(ctx, err) {
 				return err
 			}

@@ -87,7 +87,7 @@ func (c *contender) renew(ctx context.Context, token uint64) error {
 			return err
 		}
 	}
-	if err := c.writeGuard(ctx); !natskv.Conflict(err) {
+	if err := c.writeGuard(ctx); !natskv.WrongRevision(err) {
 		return err
 	}
 	return nil // The lock's keys have been reread, and keep checks them next.

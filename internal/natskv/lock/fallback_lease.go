@@ -40,7 +40,7 @@ func (c *contender) obtainLease(ctx context.Context) (err error) {
 			return ErrSlow
 		}
 	}
-	if natskv.Refused(err) {
+	if natskv.Permanent(err) {
 		c.unleased = true
 		return nil
 	}
@@ -95,7 +95,7 @@ func (c *contender) revokeLease(ctx context.Context) error {
 	switch _, err := c.js.RevokeLease(ctx, c.Bucket, c.lease.id, ""); {
 	case err == nil, natskv.LeaseEnded(err):
 		c.lease = lease{}
-	case natskv.Refused(err):
+	case natskv.Permanent(err):
 		c.lease.irrevocable = true
 	default:
 		return err

@@ -228,11 +228,11 @@ func (s *state) send(ctx context.Context, w write) error {
 	case err == nil:
 		e.Revision = revision
 		s.see(e)
-	case natskv.Conflict(err):
+	case natskv.WrongRevision(err):
 		if err := s.read(ctx, e.Key); err != nil {
 			return err
 		}
-	case !natskv.Rejected(err):
+	case !natskv.NoEffect(err):
 		s.unanswered[e.Key] = w
 		return err
 	default:
@@ -247,7 +247,7 @@ func (s *state) send(ctx context.Context, w write) error {
 func (s *state) settle(ctx context.Context) error {
 	for _, key := range []string{s.key + guardSuffix, s.key, s.key + queueSuffix} {
 		if w, ok := s.unanswered[key]; ok {
-			if err := s.send(ctx, w); err != nil && !natskv.Refused(err) {
+			if err := s.send(ctx, w); err != nil && !natskv.Permanent(err) {
 				return err
 			}
 		}

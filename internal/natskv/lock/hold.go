@@ -92,7 +92,7 @@ func (l *Lock) noteRefusal(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.refusal = nil
-	if natskv.Answered(err) && natskv.Refused(err) && !natskv.Conflict(err) {
+	if natskv.IsAPIError(err) && natskv.Permanent(err) && !natskv.WrongRevision(err) {
 		l.mu.refusal = err
 	}
 }

@@ -118,7 +118,7 @@ func (t *ticket) requestPlace(ctx context.Context, req *api.LockAcquireRequest) 
 		err := attempts.Do(ctx, func(ctx context.Context) error {
 			return t.js.Extension(ctx, t.subject("ACQUIRE"), t.bucket.Info.Config.Name, req, &reply)
 		})
-		t.known = t.known || attempts.Repeated() || !natskv.Rejected(err) && reply.State != api.LockBusy
+		t.known = t.known || attempts.Repeated() || !natskv.NoEffect(err) && reply.State != api.LockBusy
 		switch {
 		case err == nil:
 			t.update(reply.LockStatus, reply.Epoch, sent)
