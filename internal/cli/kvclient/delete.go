@@ -13,7 +13,7 @@ import (
 // DeleteKeys is like natskv.Bucket.DeleteKeys. If a hub refuses that request from a leaf node, it deletes the keys one
 // by one, which the leaf node can authorize.
 func (c Client) DeleteKeys(ctx context.Context, b *natskv.Bucket, filter string, req api.DeleteKeysRequest) (keys, revision uint64, err error) {
-	if keys, revision, err = b.DeleteKeys(ctx, filter, req); !natskv.Unsupported(err) || !natskv.Denied(err) {
+	if keys, revision, err = b.DeleteKeys(ctx, filter, req); !natskv.NoSuchRequest(err) || !natskv.Denied(err) {
 		return keys, revision, err
 	}
 	if err := c.RequireAll(ctx, b.Name, filter, "a delete by filter through this leaf node"); err != nil {

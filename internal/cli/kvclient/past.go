@@ -118,7 +118,7 @@ func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.
 		return nil, e
 	case answered && uint16(refused.ErrorCode) == api.ErrNotRetained.ErrCode:
 		return nil, c.notRetained(b, filter)
-	case natskv.Unsupported(err) && !natskv.Denied(err):
+	case natskv.NoSuchRequest(err) && !natskv.Denied(err):
 		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support retention windows"),
 			Hints: []string{c.BackupHint(&b.Info.Config, filter)}}
 	}
