@@ -27,6 +27,9 @@ const (
 // ErrInterrupted means that a watch may have missed entries. The caller can start a new one.
 var ErrInterrupted = errors.New("the watch was interrupted")
 
+// ErrEnded is the interruption of a watch whose consumer the server has deleted, as after a change of the user's grants.
+var ErrEnded = fmt.Errorf("%w: the server ended it", ErrInterrupted)
+
 // ErrReplaced means that the bucket no longer has the history that was followed.
 var ErrReplaced = errors.New("the bucket was restored or recreated")
 
@@ -180,6 +183,9 @@ func (w *Watcher) entry(m *nats.Msg) (*Entry, error) {
 // control handles a heartbeat, a flow control request or another status message.
 func (w *Watcher) control(m *nats.Msg) error {
 	if status := m.Header.Get("Status"); status != "100" {
+		if m.Header.Get("Description") == "Consumer Deleted" {
+			return ErrEnded
+		}
 		return fmt.Errorf("%w: %s %s", ErrInterrupted, status, m.Header.Get("Description"))
 	}
 	if sent := m.Header.Get("Nats-Last-Consumer"); sent != "" && sent != strconv.FormatUint(w.received, 10) {

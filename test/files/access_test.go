@@ -58,6 +58,12 @@ func TestExportThroughLostAccessAndANewPassword(t *testing.T) {
 	reload(users("one", ">"))
 	h.await("out.yaml", "v2")
 
+	reload(strings.Replace(current, "bucket: B", "bucket: other", 1))
+	export.AwaitLog(t, "permission")
+	if strings.Contains(export.Log(), "Consumer Deleted") {
+		t.Errorf("the export blames its consumer for a lost grant:\n%s", export.Log())
+	}
+
 	reload(users("two", ">"))
 	export.AwaitLog(t, "refused the login, will retry")
 	deploy("v3")

@@ -24,7 +24,7 @@ type Follower struct {
 	Expected       []string          // keys that the user could read before the start
 	Notify         func(text string) // reports outages to the user
 
-	failing bool // see report
+	outage outage
 }
 
 func (f *Follower) open(ctx context.Context) (*natskv.Bucket, error) {
@@ -48,12 +48,16 @@ func (f *Follower) OnChange(ctx context.Context, fn func(revision uint64)) error
 
 // report tells the user when the watch starts to fail, and when it works again.
 func (f *Follower) report(err error) {
-	if err != nil && !f.failing {
-		f.Notify(fmt.Sprintf("cannot watch %s > %s, will retry: %v", f.Bucket, f.Filter, err))
-	} else if err == nil && f.failing {
-		f.Notify(fmt.Sprintf("watching %s > %s again", f.Bucket, f.Filter))
+	if err == nil {
+		if f.outage.reported {
+			f.Notify(fmt.Sprintf("watching %s > %s again", f.Bucket, f.Filter))
+		}
+		f.outage = outage{}
+		return
 	}
-	f.failing = err != nil
+	if isNew := f.outage.add(err); isNew {
+		f.Notify(fmt.Sprintf("cannot watch %s > %s, will retry: %v", f.Bucket, f.Filter, err))
+	}
 }
 
 // watch calls changed for every change, until it meets an error that cannot be retried. After an outage, it compares

@@ -25,7 +25,8 @@ func (c Client) Tail(ctx context.Context, b *natskv.Bucket, filter string, o Wat
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	watch := natskv.WatchOptions{Filter: filter, From: o.From, History: o.History, UpdatesOnly: o.UpdatesOnly, NoValues: o.NoValues, Resume: true}
-	var started, failing bool
+	var started bool
+	var failing outage
 	b.Follow(ctx, watch, func(e *natskv.Entry, err error) {
 		refused, _ := errors.AsType[*jetstream.APIError](err)
 		switch {
@@ -36,12 +37,11 @@ func (c Client) Tail(ctx context.Context, b *natskv.Bucket, filter string, o Wat
 			!started && natskv.Denied(err):
 			cancel(err)
 		case err != nil:
-			if !failing {
-				failing = true
+			if isNew := failing.add(err); isNew {
 				notify(fmt.Sprintf("cannot watch %s > %s, will retry: %v", b.Name, filter, err))
 			}
 		case e == nil:
-			started, failing = true, false
+			started, failing = true, outage{}
 		case e.Exists() || !o.SkipDeletes:
 			entry := newEntry(b.Name, e)
 			entry.delta = e.Pending
