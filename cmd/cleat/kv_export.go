@@ -25,6 +25,7 @@ type exportOptions struct {
 	file, template string
 	at             kvclient.Moment
 	check          string
+	checkSuffix    string
 	checkTimeout   time.Duration
 	watching       bool
 	debounce       time.Duration
@@ -45,8 +46,11 @@ use --format raw (the value of one key), --nested, --env-names or --template.
 A template is a Go text/template, in which . maps keys to values and a missing key is an error. Its functions are
 key NAME, keyOr NAME DEFAULT, tree PREFIX, children PREFIX, fromJSON, quote and shellQuote.
 
-The file is replaced by atomic rename, after --check has accepted the new one. With --watch it is kept current, and
-contains whole transactions only. It keeps its last content during an outage, and when its keys are lost instead of deleted.
+With --watch or --check, an atomic rename replaces the file. Otherwise it keeps its inode, so a reader that already
+has it open sees it change; --check true avoids that.
+
+With --watch the file is kept current, and contains whole transactions only. It keeps its last content during an outage,
+and when its keys are lost instead of deleted.
 
 With --exec it also runs a shell command at the start and after each replacement of the file. A failed run is retried
 with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
@@ -71,6 +75,7 @@ with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
 	f.BoolVar(&o.renderer.EnvNames, "env-names", false, "write a .env file with valid variable names, such as DB_HOST for db.host")
 	f.StringVar(&o.template, "template", "", "render the keys with the template in `FILE`")
 	f.StringVar(&o.check, "check", "", "keep the old file unless this shell `COMMAND` accepts the new one, named by $CLEAT_FILE")
+	f.StringVar(&o.checkSuffix, "check-suffix", "", "end the unchecked file's name with `SUFFIX`, such as .tmp, so that a pattern like *.yml does not match it")
 	f.Var(cli.NewDuration(&o.checkTimeout, 30*time.Second), "check-timeout", "stop the --check command after this long, which counts as a failure")
 	f.BoolVar(&o.watching, "watch", false, "keep the file current until interrupted")
 	f.BoolVar(&o.renderer.AllowEmpty, "allow-empty", false, "replace the file even if its keys or its shape are missing")
@@ -92,6 +97,10 @@ func (o *exportOptions) checkFlags(cmd *cobra.Command) error {
 		return cli.Usagef("--check requires --file")
 	case given("check-timeout") && !given("check"):
 		return cli.Usagef("--check-timeout requires --check")
+	case given("check-suffix") && !given("check"):
+		return cli.Usagef("--check-suffix requires --check")
+	case given("check-suffix") && (o.checkSuffix == "" || strings.ContainsAny(o.checkSuffix, `/\*`)):
+		return cli.Usagef("--check-suffix needs the end of a file name, such as .tmp")
 	case o.checkTimeout <= 0:
 		return cli.Usagef("--check-timeout must be positive")
 	case given("template") && o.template == "":

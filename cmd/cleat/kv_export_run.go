@@ -146,6 +146,7 @@ func (e exportRun) destination(ctx context.Context, revision uint64) export.File
 	if e.check == "" {
 		return f
 	}
+	f.Suffix = e.checkSuffix
 	f.Check = func(candidate string) error {
 		candidate, err := filepath.Abs(candidate) // nginx, for one, resolves a relative path elsewhere.
 		if err != nil {

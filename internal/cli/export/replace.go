@@ -24,31 +24,44 @@ var ErrCheck = errors.New("the check failed")
 // File is the destination of an export.
 type File struct {
 	Path    string
-	InPlace bool                         // overwrite the file if a rename cannot replace it
+	InPlace bool                         // keep the inode if there is no Check, or if a rename is impossible
 	Check   func(candidate string) error // validates new content in a temporary file; may be nil
+	Suffix  string                       // ends the name of the file that Check gets; by default, the extension of Path
 	Warn    func(error)
 }
 
 // renameError means that the file can be written only in place.
 type renameError struct{ error }
 
-// Replace gives the file new content by atomic rename, so that a reader, even after a power failure, sees either the old
-// or the new content. It follows symbolic links, and keeps the file's permissions, owner and group. It reports whether
-// the content was different.
+// Replace gives the file new content, so that whoever opens it, even after a power failure, sees either the old or the
+// new content. It follows symbolic links, and keeps the file's permissions, owner, group and extended attributes. It
+// reports whether the content was different.
 func (f File) Replace(c *Content) (changed bool, err error) {
-	if old, err := f.read(); err != nil || !bytes.Equal(old, c.Data) {
-		if err = f.rename(c.Data); f.InPlace && errors.As(err, new(renameError)) {
-			err = f.overwrite(c.Data)
-		}
-		if err != nil {
-			return false, err
-		}
-		changed = true
+	changed, err = f.write(c.Data)
+	if err != nil {
+		return false, err
 	}
 	if c.Shaped != isMarkedShaped(f.Path) {
 		markShaped(f.Path, c.Shaped)
 	}
 	return changed, nil
+}
+
+func (f File) write(data []byte) (changed bool, err error) {
+	if f.InPlace && f.Check == nil {
+		changed, err = f.replaceKeepingInode(data)
+		if !errors.Is(err, errNotWritable) {
+			return changed, err
+		}
+	}
+	if old, err := f.read(); err == nil && bytes.Equal(old, data) {
+		return false, nil
+	}
+	err = f.rename(data)
+	if f.InPlace && errors.As(err, new(renameError)) {
+		err = f.overwrite(data)
+	}
+	return true, err
 }
 
 // IsNested reports whether the file exists and has nested values.
@@ -111,6 +124,9 @@ func (f File) rename(data []byte) error {
 	mode := fs.FileMode(newFileMode)
 	if old != nil {
 		mode = old.Mode().Perm()
+		if err := copyAttributes(candidate, path); err != nil {
+			f.Warn(err)
+		}
 		if err := copyAccess(candidate, path, old); err != nil && f.InPlace {
 			return renameError{err}
 		} else if err != nil {
@@ -153,6 +169,9 @@ func (f File) overwrite(data []byte) error {
 			return err
 		}
 	}
+	if _, err := f.replaceKeepingInode(data); !errors.Is(err, errNotWritable) {
+		return err
+	}
 	return os.WriteFile(f.Path, data, newFileMode)
 }
 
@@ -161,7 +180,7 @@ func (f File) overwrite(data []byte) error {
 func (f File) createCandidate(dir string) (*os.File, error) {
 	pattern := "." + filepath.Base(f.Path) + ".*"
 	if f.Check != nil {
-		pattern += filepath.Ext(f.Path)
+		pattern += cmp.Or(f.Suffix, filepath.Ext(f.Path))
 	}
 	candidate, err := os.CreateTemp(dir, pattern)
 	if err != nil {
@@ -174,7 +193,7 @@ func (f File) createCandidate(dir string) (*os.File, error) {
 func (f File) fill(candidate *os.File, data []byte) error {
 	_, err := candidate.Write(data)
 	if err = cmp.Or(err, candidate.Sync(), candidate.Close()); err != nil {
-		return fmt.Errorf("cannot write %s: %w", f.Path, cmp.Or(errors.Unwrap(err), err))
+		return writeError(f.Path, err)
 	}
 	if f.Check != nil {
 		if err := f.Check(candidate.Name()); err != nil {
@@ -182,6 +201,11 @@ func (f File) fill(candidate *os.File, data []byte) error {
 		}
 	}
 	return nil
+}
+
+// writeError names the export's file in an error, which may name a temporary one.
+func writeError(path string, err error) error {
+	return fmt.Errorf("cannot write %s: %w", path, cmp.Or(errors.Unwrap(err), err))
 }
 
 // discard removes a candidate, which may already be closed and renamed.

@@ -4,6 +4,8 @@ package export
 
 import "os"
 
+func copyAttributes(*os.File, string) error { return nil }
+
 // copyAccess does nothing: the new file inherits its access rights from the directory.
 func copyAccess(*os.File, string, os.FileInfo) error { return nil }
 

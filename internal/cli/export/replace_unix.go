@@ -3,8 +3,10 @@
 package export
 
 import (
+	"bytes"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -14,6 +16,39 @@ import (
 // aclAttribute holds the access control list of a file on Linux.
 const aclAttribute = "system.posix_acl_access"
 
+// attributeBytesMax is Linux's limit on the value of an extended attribute, and on the list of their names.
+const attributeBytesMax = 64 << 10
+
+// contentAttributes vouch for the old content, so a new file must not inherit them.
+var contentAttributes = []string{"security.capability", "security.ima", "security.evm"}
+
+// copyAttributes gives f the extended attributes of the file at path, such as its SELinux label. It must precede
+// copyAccess, which may take away the permission to set them.
+func copyAttributes(f *os.File, path string) error {
+	buf, own := make([]byte, attributeBytesMax), make([]byte, attributeBytesMax)
+	size, _ := unix.Listxattr(path, buf) // Some file systems have no extended attributes.
+	var lost []string
+	for name := range strings.SplitSeq(string(buf[:max(size, 0)]), "\x00") {
+		if name == "" || name == aclAttribute || slices.Contains(contentAttributes, name) {
+			continue
+		}
+		n, err := unix.Getxattr(path, name, buf)
+		if err == nil {
+			if m, err := unix.Fgetxattr(int(f.Fd()), name, own); err == nil && bytes.Equal(own[:m], buf[:n]) {
+				continue // A user may be forbidden to set even the label that a file already has.
+			}
+			err = unix.Fsetxattr(int(f.Fd()), name, buf[:n], 0)
+		}
+		if err != nil {
+			lost = append(lost, name)
+		}
+	}
+	if len(lost) > 0 {
+		return fmt.Errorf("%s loses extended attributes that this user may not copy: %q", path, lost)
+	}
+	return nil
+}
+
 // copyAccess gives f the group, the access control list and the owner of the file at path. It sets each separately,
 // because only root may change the owner, but any user may set a group that they belong to.
 func copyAccess(f *os.File, path string, info os.FileInfo) error {
@@ -22,7 +57,8 @@ func copyAccess(f *os.File, path string, info os.FileInfo) error {
 	if f.Chown(-1, int(old.Gid)) != nil {
 		lost = append(lost, fmt.Sprint("group ", old.Gid))
 	}
-	acl := make([]byte, 64<<10)
+	_ = unix.Fremovexattr(int(f.Fd()), aclAttribute) // The directory may have supplied one that the old file lacks.
+	acl := make([]byte, attributeBytesMax)
 	if n, err := unix.Getxattr(path, aclAttribute, acl); err == nil && unix.Fsetxattr(int(f.Fd()), aclAttribute, acl[:n], 0) != nil {
 		lost = append(lost, "access control list")
 	}
