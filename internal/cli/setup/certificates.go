@@ -41,7 +41,7 @@ func (g *generator) certificates(o Options, renew bool, now time.Time) error {
 		}
 		_, exists := g.read(file)
 		_, hasKey := g.read(h.file(keyFile))
-		switch usable := exists && hasKey && !renamed; {
+		switch usable := exists && !renamed; {
 		case usable && !renew:
 			continue
 		case g.edited(file):
@@ -55,6 +55,8 @@ func (g *generator) certificates(o Options, renew bool, now time.Time) error {
 			continue
 		case caErr != nil:
 			return caErr
+		case exists && !hasKey:
+			return fmt.Errorf("%s is missing; put it back, or delete %s too to get a new key", h.file(keyFile), file)
 		}
 		if g.state.Pinned && !hasKey && !slices.Contains(g.Added, h) {
 			g.warn("%s has a new key, which the other hosts must learn; if it is down, name it last when you run apply.sh", h.Address)

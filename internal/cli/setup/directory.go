@@ -25,6 +25,7 @@ const (
 	hashesFile        = "hashes.conf"
 	idsFile           = ".cleat-init-ids"      // one line for each run
 	previousAdminFile = ".admin-previous.json" // the context that apply.sh needs until a rotation is installed
+	ignoreFile        = ".gitignore"
 	applyFile         = "apply.sh"
 	backupFile        = "backup.env"
 	passwordsDir      = "passwords"
@@ -52,6 +53,7 @@ type state struct {
 	Entries map[string]string `json:"user_entries,omitempty"` // of each added user, as it was written to users.conf
 	Pinned  bool              `json:"pinned,omitempty"`       // a host has been removed
 	Revoked []string          `json:"revoked_keys,omitempty"` // the pins of removed hosts
+	Run     string            `json:"run,omitempty"`          // the id of the last run; "" before version 0.7
 }
 
 // directory collects changes to a cluster's directory until commit. File names are relative, with slashes.

@@ -171,6 +171,19 @@ func (g *generator) context(user string) {
 	g.derive(Context(user), secret, text)
 }
 
+// checkBackupPassword returns an error if this run must write backup.env, but lacks the password for it.
+func (g *generator) checkBackupPassword() error {
+	if g.Backup == "" || g.passwords["backup"] != "" {
+		return nil
+	}
+	_, exists := g.read(backupFile)
+	changed := g.Backup != g.state.Backup || !maps.Equal(g.BackupEnv, g.state.BackupEnv)
+	if changed || !exists && len(g.Added) > 0 {
+		return fmt.Errorf("%s/backup is missing, but %s needs it; put it back, or add --rotate-password backup", passwordsDir, backupFile)
+	}
+	return nil
+}
+
 // deriveBackupEnv derives the top-level backup.env or a host's copy.
 func (g *generator) deriveBackupEnv(name string, generated []byte) {
 	if current, _ := g.read(name); slices.Contains(g.rotated, "backup") && backupUser.Match(current) {

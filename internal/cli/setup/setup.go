@@ -6,8 +6,8 @@
 package setup
 
 import (
-	"crypto/rand"
 	"fmt"
+	"maps"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -45,8 +45,15 @@ func plan(dir string, o Options, renew bool, now time.Time) (*generator, error) 
 	if err != nil {
 		return nil, err
 	}
+	if err := d.checkSecretsMatch(); err != nil {
+		return nil, err
+	}
 	g := &generator{directory: d, passwords: make(map[string]string)}
 	g.Cluster, g.First = d.state.Cluster, len(d.state.Hosts) == 0
+	if g.First {
+		g.derive(ignoreFile, public, g.render("gitignore", Host{}))
+	}
+	g.BackupEnv = maps.Clone(g.BackupEnv) // The state keeps the previous variables until the plan is complete.
 	before := slices.Clone(g.Hosts)
 	if g.Added, err = g.apply(filepath.Base(d.root), o); err != nil {
 		return nil, err
@@ -62,6 +69,7 @@ func plan(dir string, o Options, renew bool, now time.Time) (*generator, error) 
 	if err := g.users(o); err != nil {
 		return nil, err
 	}
+	g.fail(g.checkBackupPassword())
 	g.configurations()
 	if o.changesUsers() || len(g.rotated) > 0 {
 		g.fail(g.checkUsersReachHosts())
@@ -119,16 +127,6 @@ func (g *generator) warn(format string, args ...any) {
 
 func (g *generator) report(format string, args ...any) {
 	g.Changes = append(g.Changes, fmt.Sprintf(format, args...))
-}
-
-// appendID adds this run to the list by which install.sh recognizes an outdated or unrelated directory.
-func (g *generator) appendID(now time.Time) {
-	ids, _ := g.read(idsFile)
-	ids = fmt.Appendf(ids, "%s %s\n", now.UTC().Format(time.RFC3339), rand.Text())
-	g.set(idsFile, public, ids)
-	for _, h := range g.Hosts {
-		g.set(h.file("ids"), public, ids)
-	}
 }
 
 // configurations renders the templates. The hosts get copies of the shared files, including the operator's edits.

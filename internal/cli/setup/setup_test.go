@@ -178,6 +178,7 @@ func TestRunRemovesTheTemporaryFileOfAKilledRun(t *testing.T) {
 	if err := os.Rename(filepath.Join(dir, hosts[0], "server-key.pem"), filepath.Join(dir, left)); err != nil {
 		t.Fatal(err)
 	}
+	os.Remove(filepath.Join(dir, hosts[0], "server.pem")) // It is written after the key.
 	if all, _ := run(t, dir, Options{}, time.Now()); all[left] != "" {
 		t.Errorf("%s remains", left)
 	}

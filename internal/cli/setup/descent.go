@@ -1,0 +1,48 @@
+package setup
+
+import (
+	"crypto/rand"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Each run appends a line to the directory's list of ids, and a host records the last line that was installed on it.
+
+// Descends reports whether a directory with these ids continues the one whose last id was installed.
+func Descends(ids []byte, installed string) bool {
+	for line := range strings.Lines(string(ids)) {
+		if id := strings.TrimSpace(line); id != "" && id == strings.TrimSpace(installed) {
+			return true
+		}
+	}
+	return false
+}
+
+// appendID adds this run to the list of ids.
+func (g *generator) appendID(now time.Time) {
+	g.state.Run = now.UTC().Format(time.RFC3339) + " " + rand.Text()
+	ids, _ := g.read(idsFile)
+	ids = fmt.Appendln(ids, g.state.Run)
+	g.set(idsFile, public, ids)
+	for _, h := range g.Hosts {
+		g.set(h.file("ids"), public, ids)
+	}
+}
+
+// checkSecretsMatch returns an error unless the state belongs to the last run in the list of ids. The list travels in
+// git, and the state with the secrets. A run without the state would generate new passwords, and one with an outdated
+// state would bring back old ones, both under ids that the hosts accept.
+func (d *directory) checkSecretsMatch() error {
+	const advice = `fetch the current secrets, which .gitignore lists; if they are lost, see "If prod/ is lost" in production.md`
+	ids, _ := d.read(idsFile)
+	switch {
+	case len(ids) == 0:
+	case d.journal != nil: // An interrupted run writes the ids before the state.
+	case d.state.Name == "":
+		return fmt.Errorf("the secret file %s is missing: %s", stateFile, advice)
+	case !strings.HasSuffix(strings.TrimSpace(string(ids)), d.state.Run):
+		return fmt.Errorf("%s and %s are from different runs of cleat init: update your checkout, and %s", stateFile, idsFile, advice)
+	}
+	return nil
+}
