@@ -1,7 +1,7 @@
 package keyfile
 
 import (
-	"regexp"
+	"cmp"
 	"strconv"
 	"strings"
 
@@ -38,20 +38,29 @@ func readTree(text string, docs []*yaml.Node, format Format, o Options) (*File, 
 	return f, f.collect()
 }
 
+// readMappings adds the YAML or JSON documents of a file.
 func (f *File) readMappings(docs []*yaml.Node) error {
-	if f.o.Nested {
-		return f.readNested(docs)
+	if f.o.Nested && len(docs) > 1 && f.o.Document == 0 {
+		return errorAt(docs[1].Line, "--nested reads one document, but the file has %d: choose one with --document, "+
+			"or store the whole file in one key", len(docs))
 	}
 	f.docs = nil
-	for _, root := range docs {
-		if root.Kind != yaml.MappingNode {
-			return errorAt(root.Line, "expected a mapping from keys to values; for another format, pass --format")
+	for i, doc := range docs {
+		f.startDocument(doc.Line, "")
+		switch {
+		case !f.o.Nested && doc.Kind != yaml.MappingNode:
+			return errorAt(doc.Line, "expected a mapping from keys to values; for another format, pass --format")
+		case f.o.Nested && i != max(0, f.o.Document-1):
+			continue
+		case doc.Kind == yaml.ScalarNode:
+			return errorAt(doc.Line, "expected a mapping or a list; for another format, pass --format")
 		}
-		f.startDocument(root.Line, "")
-		f.checkProperties(root)
-		if err := f.readMapping("", root, 0); err != nil {
+		f.checkProperties(doc)
+		root, err := f.nodeOfYAML("", pair{line: doc.Line, value: doc}, 0)
+		if err != nil {
 			return err
 		}
+		f.addTree(root)
 	}
 	return nil
 }
@@ -66,7 +75,8 @@ func countNodes(n *yaml.Node) int {
 
 // visit enforces the limits on alias expansion.
 func (f *File) visit(n *yaml.Node, depth int) error {
-	if f.visited++; depth > depthMax || f.visited > aliasNodesMax {
+	f.visited++
+	if depth > depthMax+1 || f.visited > aliasNodesMax { // The root is a level too.
 		return errorAt(n.Line, "the file is nested too deeply, or its aliases expand to too many values")
 	}
 	return nil
@@ -123,75 +133,63 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 	return all, nil
 }
 
-func (f *File) readMapping(prefix string, n *yaml.Node, depth int) error {
-	pairs, err := f.pairs(n, depth)
-	if err != nil {
-		return err
+// nodeOfYAML builds the tree of a YAML or JSON value, with its aliases and merges expanded.
+func (f *File) nodeOfYAML(key string, p pair, depth int) (*node, error) {
+	y := p.value
+	if err := f.visit(y, depth); err != nil {
+		return nil, err
 	}
-	for _, p := range pairs {
-		if err := f.readValue(p.line, prefix+p.name, p.value, depth); err != nil {
-			return err
+	n := &node{Name: p.name, Kind: f.kindOfYAML(y), line: p.line, text: y.Value}
+	n.PlainName = p.key != nil && f.kindOfYAML(p.key) != kindString
+	if !f.o.Nested && depth > 0 && isBinary(y) {
+		n.Kind, n.nonstandard = kindBinary, len(y.Content) > 2
+		y = resolve(y.Content[1])
+	}
+	var members []pair
+	switch n.Kind {
+	case kindBinary:
+		n.text = string(f.decodeBase64(y, "the value of "+key))
+	case kindList:
+		for _, item := range y.Content {
+			members = append(members, pair{line: item.Line, value: resolve(item)})
+		}
+	case kindMapping:
+		var err error
+		if members, err = f.pairs(y, depth); err != nil {
+			return nil, err
 		}
 	}
-	return nil
-}
-
-func (f *File) readValue(line int, key string, n *yaml.Node, depth int) error {
-	if err := f.visit(n, depth); err != nil {
-		return err
-	}
-	switch {
-	case n.Kind == yaml.ScalarNode:
-		f.readScalar(line, key, n)
-		return nil
-	case isBinary(n):
-		f.add(line, key, f.decodeBase64(resolve(n.Content[1]), "the value of "+key))
-		f.doc().entries[len(f.doc().entries)-1].nonstandard = len(n.Content) > 2 && Storable(key)
-		return nil
-	}
-	f.nested(line, key)
-	if n.Kind == yaml.SequenceNode {
-		f.addList(key)
-	}
-	switch {
-	case len(n.Content) == 0:
-		f.note(line, "%s is an empty mapping or list, so it has no keys", key)
-		return nil
-	case n.Kind == yaml.MappingNode:
-		return f.readMapping(key+".", n, depth+1)
-	}
-	if f.list == "" {
-		f.list = key
-		defer func() { f.list = "" }()
-	}
-	for i, item := range n.Content {
-		if err := f.readValue(item.Line, key+"."+strconv.Itoa(i), resolve(item), depth+1); err != nil {
-			return err
+	for i, m := range members {
+		item, err := f.nodeOfYAML(Join(key, cmp.Or(m.name, strconv.Itoa(i))), m, depth+1)
+		if err != nil {
+			return nil, err
 		}
+		n.Items = append(n.Items, item)
 	}
-	return nil
+	return n, nil
 }
 
-// commentAsValue matches a line such as "color: #ff0000", whose comment may have been meant as the value.
-var commentAsValue = regexp.MustCompile(`^[^#]*[:-][ \t]+#[^\s#]`)
+var yamlKinds = map[string]kind{"!!int": kindInteger, "!!float": kindFloat, "!!bool": kindBoolean,
+	"!!timestamp": kindTime, "!!binary": kindBinary, "!!null": kindNull}
 
-func (f *File) readScalar(line int, key string, n *yaml.Node) {
-	switch {
-	case n.Kind != yaml.ScalarNode:
-		f.refuse(line, "the value of %s must be a string", key)
-	case n.Tag == "!!null" && n.Value != "":
-		f.note(line, "%s is null, so it has no key", key)
-	case n.Tag == "!!null" && line <= len(f.source) && commentAsValue.MatchString(f.source[line-1]):
-		f.ambiguous(line, "quote a value that starts with #, or store empty values: --lenient", "%s has no value, only a comment", key)
-		f.add(line, key, nil)
-	case n.Tag == "!!null":
-		f.note(line, "%s is blank, so its value is empty", key)
-		f.add(line, key, nil)
-	case n.Tag == "!!binary":
-		f.add(line, key, f.decodeBase64(n, "the value of "+key))
-	default:
-		f.add(line, key, []byte(n.Value))
+func (f *File) kindOfYAML(y *yaml.Node) kind {
+	switch k := yamlKinds[y.Tag]; {
+	case y.Kind == yaml.MappingNode:
+		return kindMapping
+	case y.Kind == yaml.SequenceNode:
+		return kindList
+	case k == kindNull && y.Value == "":
+		return kindBlank
+	case k == kindFloat && f.Format == JSON:
+		return kindNumber
+	case k == kindFloat && y.Style == 0 && decimalInteger.MatchString(y.Value): // It overflows 64 bits.
+		return kindInteger
+	case k != "":
+		return k
+	case f.Format == YAML && y.Style == 0 && parserDependent.MatchString(y.Value):
+		return kindPlain
 	}
+	return kindString
 }
 
 // isBinary reports whether n is a binary value: a mapping {base64: ...}, which may also set nonstandard_key to true.

@@ -41,8 +41,9 @@ type node struct {
 	Kind      kind    `json:"type"`
 	Items     []*node `json:"items,omitempty"`
 
-	line int    // in an imported file
-	text string // of a scalar
+	line        int    // in an imported file
+	text        string // of a scalar
+	nonstandard bool   // see entry
 }
 
 type storedShape struct {
@@ -76,6 +77,11 @@ func (n *node) valid() bool {
 	}
 	return n.isContainer() || len(n.Items) == 0 && slices.Contains([]kind{kindString, kindInteger, kindFloat, kindNumber,
 		kindBoolean, kindTime, kindBinary, kindNull, kindBlank, kindPlain}, n.Kind)
+}
+
+func encodeShape(root *node) []byte {
+	data, _ := json.Marshal(storedShape{shapeVersion, *root}) // It has only strings, booleans and an integer.
+	return data
 }
 
 func parseShape(data []byte) (*node, error) {

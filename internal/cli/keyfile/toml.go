@@ -1,9 +1,8 @@
 package keyfile
 
 import (
-	"bytes"
 	"errors"
-	"strconv"
+	"slices"
 	"strings"
 
 	"github.com/pelletier/go-toml/v2"
@@ -11,14 +10,6 @@ import (
 )
 
 func isTOML(text string) bool { return toml.Unmarshal([]byte(text), new(map[string]any)) == nil }
-
-// tomlReader walks the syntax tree of a TOML file, because decoding would lose the spelling of numbers and dates.
-type tomlReader struct {
-	*File
-	lines  lineCounter
-	line   int            // of the last key
-	arrays map[string]int // the number of tables so far in each array of tables
-}
 
 // readTOML reads a TOML file. Tables become dotted keys, as in TOML itself.
 func (f *File) readTOML(text string) error {
@@ -29,73 +20,93 @@ func (f *File) readTOML(text string) error {
 	} else if err != nil {
 		return err
 	}
-	r := tomlReader{File: f, lines: lineCounter{text: text}, arrays: map[string]int{}}
+	root, err := nodeOfTOML(text)
+	if err != nil {
+		return err
+	}
+	if f.o.Nested && len(root.Items) == 0 {
+		return errNoKeys
+	}
+	f.addTree(root)
+	// A table may continue later in the file, and the last of two duplicates must stay the last.
+	slices.SortStableFunc(f.doc().entries, func(a, b entry) int { return a.line - b.line })
+	return nil
+}
+
+// tomlTree builds a tree from the syntax of a TOML file, because decoding would lose the spelling of numbers and dates.
+type tomlTree struct {
+	lines   lineCounter
+	line    int // of the last key
+	members map[member]*node
+}
+
+type member struct {
+	parent *node
+	name   string
+}
+
+// nodeOfTOML returns the tree of a file that is known to be valid.
+func nodeOfTOML(text string) (*node, error) {
+	t := &tomlTree{lines: lineCounter{text: text}, members: map[member]*node{}}
+	root := &node{Kind: kindMapping}
 	var p unstable.Parser
 	p.Reset([]byte(text))
-	if f.o.Nested {
-		return r.readNested(&p)
-	}
-	for prefix := ""; p.NextExpression(); {
-		if e := p.Expression(); e.Kind == unstable.KeyValue {
-			r.keyValue(prefix, e)
-		} else {
-			prefix = r.table(e)
+	for table := root; p.NextExpression(); {
+		switch e := p.Expression(); e.Kind {
+		case unstable.KeyValue:
+			t.fill(t.descend(table, e), e.Value())
+		case unstable.ArrayTable:
+			list := t.descend(root, e)
+			table = &node{Kind: kindMapping, line: t.line}
+			list.Kind, list.Items = kindList, append(list.Items, table)
+		default:
+			table = t.descend(root, e)
 		}
 	}
-	return p.Error()
+	return root, p.Error()
 }
 
-func (r *tomlReader) keyParts(n *unstable.Node) (parts []string) {
-	for it := n.Key(); it.Next(); {
-		parts, r.line = append(parts, string(it.Node().Data)), r.lines.at(int(it.Node().Raw.Offset))
-	}
-	return parts
-}
-
-// table returns the key prefix for a TOML table header. If the header's path passes through an array of tables, the
-// prefix has the index of that array's latest element.
-func (r *tomlReader) table(header *unstable.Node) (prefix string) {
-	parts := r.keyParts(header)
-	for i, part := range parts {
-		prefix += part + "."
-		if header.Kind == unstable.ArrayTable && i == len(parts)-1 {
-			r.nested(r.line, strings.TrimSuffix(prefix, "."))
-			r.addList(strings.TrimSuffix(prefix, "."))
-			r.arrays[prefix]++
+// descend returns the node at the dotted key of an expression, and creates the tables on the way.
+func (t *tomlTree) descend(n *node, expression *unstable.Node) *node {
+	for it := expression.Key(); it.Next(); {
+		name := string(it.Node().Data)
+		t.line = t.lines.at(int(it.Node().Raw.Offset))
+		if n.Kind == kindList {
+			n = n.Items[len(n.Items)-1]
 		}
-		if n := r.arrays[prefix]; n > 0 {
-			prefix += strconv.Itoa(n-1) + "."
+		at := member{n, name}
+		if t.members[at] == nil {
+			t.members[at] = &node{Name: name, Kind: kindMapping, line: t.line}
+			n.Items = append(n.Items, t.members[at])
 		}
+		n = t.members[at]
 	}
-	return prefix
+	return n
 }
 
-func (r *tomlReader) keyValue(prefix string, n *unstable.Node) {
-	r.value(prefix+strings.Join(r.keyParts(n), "."), n.Value())
-}
-
-func (r *tomlReader) value(key string, n *unstable.Node) {
-	switch n.Kind {
-	case unstable.Integer, unstable.Float:
-		r.add(r.line, key, bytes.ReplaceAll(n.Data, []byte("_"), nil))
-		return
-	case unstable.Array:
-		r.nested(r.line, key)
-		r.addList(key)
+func (t *tomlTree) fill(n *node, value *unstable.Node) {
+	switch text := string(value.Data); value.Kind {
 	case unstable.InlineTable:
-	default:
-		r.add(r.line, key, n.Data)
-		return
-	}
-	count := 0
-	for it := n.Children(); it.Next(); count++ {
-		if n.Kind == unstable.Array {
-			r.value(key+"."+strconv.Itoa(count), it.Node())
-		} else {
-			r.keyValue(key+".", it.Node())
+		n.Kind = kindMapping
+		for it := value.Children(); it.Next(); {
+			t.fill(t.descend(n, it.Node()), it.Node().Value())
 		}
-	}
-	if count == 0 {
-		r.note(r.line, "%s is an empty table or array, so it has no keys", key)
+	case unstable.Array:
+		n.Kind = kindList
+		for it := value.Children(); it.Next(); {
+			item := &node{line: t.line}
+			t.fill(item, it.Node())
+			n.Items = append(n.Items, item)
+		}
+	case unstable.String:
+		n.Kind, n.text = kindString, text
+	case unstable.Bool:
+		n.Kind, n.text = kindBoolean, text
+	case unstable.Integer:
+		n.Kind, n.text = kindInteger, strings.ReplaceAll(text, "_", "")
+	case unstable.Float:
+		n.Kind, n.text = kindFloat, strings.ReplaceAll(text, "_", "")
+	default:
+		n.Kind, n.text = kindTime, text
 	}
 }

@@ -160,7 +160,15 @@ func (f *File) readConfigMapData(section pair) error {
 		} else if section.name == "binaryData" {
 			value.Tag = "!!binary"
 		}
-		f.readScalar(e.line, e.name, &value)
+		if value.Kind != yaml.ScalarNode {
+			f.refuse(e.line, "the value of %s must be a string", e.name)
+			continue
+		}
+		n, err := f.nodeOfYAML(e.name, pair{line: e.line, value: &value}, 0)
+		if err != nil {
+			return err
+		}
+		f.addScalar(e.name, n)
 	}
 	return nil
 }
