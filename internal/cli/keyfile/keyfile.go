@@ -106,7 +106,8 @@ type File struct {
 	source  []string    // the lines of a YAML file
 	docs    []*document // readers add to the last one
 	list    string      // the key of the outermost list that is being read
-	visited int         // nodes visited, to bound the expansion of YAML aliases
+
+	visited, visitedBytes int // bound the expansion of YAML aliases
 }
 
 // Read parses a file. An empty file is an error, because a failed export leaves one behind and a pruning import would

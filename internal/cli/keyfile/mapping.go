@@ -12,6 +12,7 @@ import (
 const (
 	depthMax      = 100
 	aliasNodesMax = 1 << 20
+	aliasBytesMax = 32 << 20 // of keys and values
 )
 
 // readTree collects the keys of the parsed YAML or JSON documents of text.
@@ -19,7 +20,7 @@ func readTree(text string, docs []*yaml.Node, format Format, o Options) (*File, 
 	f := newFile(format, o)
 	f.source = strings.Split(yamlBreaks.Replace(text), "\n")
 	for _, doc := range docs {
-		f.visited -= countNodes(doc) // Only nodes reached through an alias count against the limit.
+		f.exempt(doc, 0)
 	}
 	var err error
 	switch format {
@@ -65,19 +66,31 @@ func (f *File) readMappings(docs []*yaml.Node) error {
 	return nil
 }
 
-func countNodes(n *yaml.Node) int {
-	count := 1
-	for _, child := range n.Content {
-		count += countNodes(child)
+// exempt credits the nodes that are written out in the file, so that only aliases count against the limits.
+func (f *File) exempt(n *yaml.Node, keyBytes int) {
+	f.visited--
+	f.visitedBytes -= keyBytes + len(n.Value)
+	for i, child := range n.Content {
+		switch {
+		case n.Kind == yaml.SequenceNode:
+			f.exempt(child, keyBytes+len(".")+len(strconv.Itoa(i)))
+		case i%2 == 0:
+			f.exempt(child, 0)
+		default:
+			f.exempt(child, keyBytes+len(".")+len(n.Content[i-1].Value))
+		}
 	}
-	return count
 }
 
-// visit enforces the limits on alias expansion.
-func (f *File) visit(n *yaml.Node, depth int) error {
+// visit enforces the limits on alias expansion. key is that of a value, and empty for any other node.
+func (f *File) visit(key string, n *yaml.Node, depth int) error {
 	f.visited++
-	if depth > depthMax+1 || f.visited > aliasNodesMax { // The root is a level too.
+	f.visitedBytes += len(key) + len(n.Value)
+	switch {
+	case depth > depthMax+1, f.visited > aliasNodesMax: // The root is a level too.
 		return errorAt(n.Line, "the file is nested too deeply, or its aliases expand to too many values")
+	case f.visitedBytes > aliasBytesMax:
+		return errorAt(n.Line, "the file's aliases expand to more than %d MiB: store the whole file in one key", aliasBytesMax>>20)
 	}
 	return nil
 }
@@ -100,7 +113,7 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 	seen := map[string]int{} // positions in all
 	for i := 0; i < len(n.Content); i += 2 {
 		line, name, value := n.Content[i].Line, resolve(n.Content[i]), resolve(n.Content[i+1])
-		if err := f.visit(name, depth); err != nil {
+		if err := f.visit("", name, depth); err != nil {
 			return nil, err
 		}
 		switch first, duplicate := seen[name.Value]; {
@@ -120,6 +133,9 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 		}
 	}
 	for _, merge := range merges {
+		if err := f.visit("", merge, depth); err != nil {
+			return nil, err
+		}
 		merged, err := f.pairs(resolve(merge), depth+1)
 		if err != nil {
 			return nil, err
@@ -136,14 +152,14 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 // nodeOfYAML builds the tree of a YAML or JSON value, with its aliases and merges expanded.
 func (f *File) nodeOfYAML(key string, p pair, depth int) (*node, error) {
 	y := p.value
-	if err := f.visit(y, depth); err != nil {
-		return nil, err
-	}
 	n := &node{Name: p.name, Kind: f.kindOfYAML(y), line: p.line, text: y.Value}
 	n.PlainName = p.key != nil && f.kindOfYAML(p.key) != kindString
 	if !f.o.Nested && depth > 0 && isBinary(y) {
 		n.Kind, n.nonstandard = kindBinary, len(y.Content) > 2
 		y = resolve(y.Content[1])
+	}
+	if err := f.visit(key, y, depth); err != nil {
+		return nil, err
 	}
 	var members []pair
 	switch n.Kind {

@@ -57,3 +57,23 @@ func TestEscapedInEnv(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestAliasExpansionIsLimited(t *testing.T) {
+	long := strings.Repeat("x", 20_000)
+	for name, first := range map[string]string{"value": long, "name": "{? " + long + " : [1, 2]}", "binary": "{base64: " + long + "}"} {
+		text := "a0: &a0 " + first + "\n"
+		for i := range 5 {
+			text += fmt.Sprintf("a%d: &a%[1]d [%s]\n", i+1, strings.Repeat(fmt.Sprintf("*a%d,", i), 10))
+		}
+		for _, nested := range []bool{false, true} {
+			_, err := Read([]byte(text), Options{Format: YAML, Flatten: true, Nested: nested})
+			if !strings.Contains(fmt.Sprint(err), "more than 32 MiB") {
+				t.Errorf("a long %s, nested %t: %v", name, nested, err)
+			}
+		}
+	}
+	withoutAliases := "? " + long + "\n: [" + strings.Repeat("1,", 2000) + "]"
+	if _, err := Read([]byte(withoutAliases), Options{Format: YAML, Flatten: true, Document: 2}); !strings.Contains(fmt.Sprint(err), "--document 2") {
+		t.Errorf("40 MB of keys without aliases did not reach the selection of documents: %v", err)
+	}
+}
