@@ -152,8 +152,10 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 // nodeOfYAML builds the tree of a YAML or JSON value, with its aliases and merges expanded.
 func (f *File) nodeOfYAML(key string, p pair, depth int) (*node, error) {
 	y := p.value
-	n := &node{Name: p.name, Kind: f.kindOfYAML(y), line: p.line, text: y.Value}
-	n.PlainName = p.key != nil && f.kindOfYAML(p.key) != kindString
+	n := &node{Name: p.name, Kind: f.kindOfYAML(y), Quote: f.quoteOfYAML(y), line: p.line, text: y.Value}
+	if p.key != nil {
+		n.PlainName, n.NameQuote = f.kindOfYAML(p.key) != kindString, f.quoteOfYAML(p.key)
+	}
 	if !f.o.Nested && depth > 0 && isBinary(y) {
 		n.Kind, n.nonstandard = kindBinary, len(y.Content) > 2
 		y = resolve(y.Content[1])
@@ -206,6 +208,19 @@ func (f *File) kindOfYAML(y *yaml.Node) kind {
 		return kindPlain
 	}
 	return kindString
+}
+
+// quoteOfYAML returns the value of node.Quote.
+func (f *File) quoteOfYAML(y *yaml.Node) string {
+	switch {
+	case !hasPlaceholder(y.Value), f.Format != JSON && y.Style == 0:
+		return ""
+	case y.Style&yaml.SingleQuotedStyle != 0:
+		return "'"
+	case y.Style&yaml.DoubleQuotedStyle == 0 && strings.Contains(y.Value, "\n"): // It is exported as a block.
+		return ""
+	}
+	return `"`
 }
 
 // isBinary reports whether n is a binary value: a mapping {base64: ...}, which may also set nonstandard_key to true.

@@ -86,7 +86,8 @@ func (s *slot) add(segment string) *slot {
 
 // adopt replaces the type and the items of s with those of a shape.
 func (s *slot) adopt(shape *node, borrowed bool) {
-	s.shape.Kind, s.shape.Items, s.borrowed, s.items, s.bySegment = shape.Kind, shape.Items, borrowed, nil, nil
+	s.shape.Kind, s.shape.Quote, s.shape.Items = shape.Kind, shape.Quote, shape.Items
+	s.borrowed, s.items, s.bySegment = borrowed, nil, nil
 	for i, n := range shape.Items {
 		item := s.add(shape.segment(i))
 		item.shape = *n
@@ -167,7 +168,10 @@ func (o Nesting) build(s *slot) (n *node, err error) {
 	if o.Format != YAML && n.Kind == kindBinary || o.Format == TOML && n.Kind == kindNull {
 		return nil, fmt.Errorf("key %s is %s, which %s cannot represent: use YAML", s.key, n.Kind, o.Format)
 	}
-	n.Name, n.PlainName = s.shape.Name, s.shape.PlainName
+	n.Name, n.PlainName, n.NameQuote = s.shape.Name, s.shape.PlainName, s.shape.NameQuote
+	if hasPlaceholder(n.text) {
+		n.Quote = s.shape.Quote
+	}
 	return n, nil
 }
 

@@ -106,6 +106,24 @@ func TestNestedKeepsSpellingAndOrder(t *testing.T) {
 	}
 }
 
+func TestPlaceholdersKeepTheirQuotes(t *testing.T) {
+	const inYAML = "a: \"${A}\"\nb: '$B'\nc: ${C}\n\"${D}\":\n  - \"x-${E:-1}\"\nf: |\n  ${F}\n"
+	const inTOML = "a = \"${A}\"\nb = '${B}'\n"
+	for _, c := range []struct {
+		from, to          Format
+		text, edits, want string
+	}{
+		{YAML, YAML, inYAML, "", inYAML},
+		{TOML, TOML, inTOML, "", inTOML},
+		{TOML, TOML, inTOML, "b=$B'", "a = \"${A}\"\nb = \"$B'\"\n"},
+		{JSON, YAML, `["${A}"]`, "1=${B} 2=c", "- \"${A}\"\n- \"${B}\"\n- c\n"},
+	} {
+		if out, err := renest(c.text, c.from, c.to, c.edits); out != c.want {
+			t.Errorf("%s became\n%s%v", c.text, out, err)
+		}
+	}
+}
+
 // An edit is KEY=VALUE for a put, or KEY for a delete.
 func TestNestedAfterEdits(t *testing.T) {
 	for _, c := range []struct{ yaml, edits, want string }{

@@ -35,7 +35,7 @@ func (n *node) yaml() *yaml.Node {
 	y := &yaml.Node{Kind: yaml.ScalarNode, Value: n.text}
 	switch n.Kind {
 	case kindString:
-		return unambiguousText(n.text)
+		return unambiguousText(n.text, n.Quote)
 	case kindBinary:
 		y.Tag, y.Value = "!!binary", base64.StdEncoding.EncodeToString([]byte(n.text))
 	case kindMapping:
@@ -47,18 +47,21 @@ func (n *node) yaml() *yaml.Node {
 		if n.Kind == kindMapping && item.PlainName {
 			y.Content = append(y.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: item.Name})
 		} else if n.Kind == kindMapping {
-			y.Content = append(y.Content, unambiguousText(item.Name))
+			y.Content = append(y.Content, unambiguousText(item.Name, item.NameQuote))
 		}
 		y.Content = append(y.Content, item.yaml())
 	}
 	return y
 }
 
-// unambiguousText returns a node that is a string in both YAML 1.1 and 1.2.
-func unambiguousText(s string) *yaml.Node {
+// unambiguousText returns a node that is a string in both YAML 1.1 and 1.2. See node.Quote for quote.
+func unambiguousText(s, quote string) *yaml.Node {
 	y := textNode(s)
-	if parserDependent.MatchString(s) || s == "=" || s == "<<" || strings.ContainsAny(s, "\u2028\u2029") {
+	switch {
+	case quote == `"`, parserDependent.MatchString(s), s == "=", s == "<<", strings.ContainsAny(s, "\u2028\u2029"):
 		y.Style = yaml.DoubleQuotedStyle
+	case quote == "'" && y.Style == 0:
+		y.Style = yaml.SingleQuotedStyle
 	}
 	return y
 }
@@ -81,6 +84,9 @@ func (n *node) inline(format Format) string {
 	case kindList:
 		return "[" + strings.Join(items, ", ") + "]"
 	case kindString:
+		if format == TOML && n.Quote == "'" && isPlain(n.text) && !strings.ContainsAny(n.text, "'\r\n") {
+			return "'" + n.text + "'"
+		}
 		return Quote(n.text)
 	}
 	return n.text

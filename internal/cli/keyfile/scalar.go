@@ -23,6 +23,12 @@ var (
 		`[-+]?(\d[\d_]*(:[0-5]?\d)*(\.[\d_]*)?|\.[\d_]+)(e[-+]?\d+)?|\d{4}-\d\d?-\d\d?([t ][\d:.z +-]*[\dz])?)$`)
 )
 
+// hasPlaceholder reports whether text may have a reference such as ${NAME}, $NAME or {{name}}. Many services substitute
+// those before they parse the file, so the quotes decide the type of the result.
+func hasPlaceholder(text string) bool {
+	return strings.Contains(text, "$") || strings.Contains(text, "{{") || strings.Contains(text, "%{")
+}
+
 // infer returns the type of a value without a shape. Text such as 007, 1e5 or a 30-digit id stays a string.
 func infer(text string) kind {
 	if _, err := strconv.ParseInt(text, 10, 64); err == nil && decimalInteger.MatchString(text) {

@@ -39,6 +39,8 @@ type node struct {
 	Key       string  `json:"key,omitempty"`        // replaces a Name that is not valid in a key
 	PlainName bool    `json:"plain_name,omitempty"` // YAML must not quote Name, as in 404: or on:
 	Kind      kind    `json:"type"`
+	Quote     string  `json:"quote,omitempty"`      // the quotation mark around a string with a placeholder
+	NameQuote string  `json:"name_quote,omitempty"` // the same for Name
 	Items     []*node `json:"items,omitempty"`
 
 	line        int    // in an imported file

@@ -100,6 +100,9 @@ func (t *tomlTree) fill(n *node, value *unstable.Node) {
 		}
 	case unstable.String:
 		n.Kind, n.text = kindString, text
+		if hasPlaceholder(text) {
+			n.Quote = t.lines.text[value.Raw.Offset:][:1]
+		}
 	case unstable.Bool:
 		n.Kind, n.text = kindBoolean, text
 	case unstable.Integer:
