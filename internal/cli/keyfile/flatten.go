@@ -15,7 +15,7 @@ func (f *File) addTree(root *node) {
 	f.addItems("", root, 0)
 	if f.o.Nested {
 		f.root = root
-		f.add(root.line, ShapeKey, encodeShape(root))
+		f.add(root.line, ShapeKey, encodeShape(root, nil))
 	}
 }
 

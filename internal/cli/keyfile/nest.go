@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -24,26 +25,24 @@ func (f Format) Nests() bool { return f == YAML || f == JSON || f == TOML }
 
 // Marshal returns the document. Shapes among the keys supply names, order and types, and the rest is inferred.
 func (o Nesting) Marshal(keys Keys) ([]byte, error) {
-	root := &slot{key: o.Prefix}
-	// Parents come first, so that the shape of a file below another file's prefix replaces that part of the outer one.
-	names := slices.SortedFunc(maps.Keys(keys), func(a, b string) int {
-		return cmp.Or(strings.Count(a, ".")-strings.Count(b, "."), strings.Compare(a, b))
-	})
-	for _, key := range names {
-		if !Storable(key) {
-			return nil, fmt.Errorf("key %q cannot be exported as %s", Join(o.Prefix, key), o.Format)
-		}
-		if IsShapeKey(key) {
-			shape, err := parseShape(keys[key])
-			if err != nil {
-				return nil, fmt.Errorf("key %s %w", Join(o.Prefix, key), err)
-			}
-			root.place(strings.TrimSuffix(strings.TrimSuffix(key, ShapeKey), ".")).adopt(shape, false)
-		}
+	doc, err := o.document(keys)
+	if err != nil {
+		return nil, err
+	}
+	return writeNested(doc, o.Format)
+}
+
+func (o Nesting) document(keys Keys) (*node, error) {
+	root, err := layout(keys, o.Prefix)
+	if err != nil {
+		return nil, err
 	}
 	described := map[string][]*slot{}
 	root.indexScalars(described)
-	for _, key := range names {
+	for _, key := range parentsFirst(keys) {
+		if !Storable(key) {
+			return nil, fmt.Errorf("key %q cannot be exported as %s", Join(o.Prefix, key), o.Format)
+		}
 		if IsShapeKey(key) {
 			continue
 		}
@@ -62,7 +61,27 @@ func (o Nesting) Marshal(keys Keys) ([]byte, error) {
 	if doc == nil {
 		doc = &node{Kind: cmp.Or(root.shape.Kind, kindMapping)}
 	}
-	return writeNested(doc, o.Format)
+	return doc, nil
+}
+
+// layout returns the slots that the shapes among keys describe. prefix was stripped from the keys. The shape of a file
+// below another file's prefix replaces that part of the outer one.
+func layout(keys Keys, prefix string) (*slot, error) {
+	root := &slot{key: prefix}
+	for _, key := range parentsFirst(keys.Shapes()) {
+		shape, err := parseShape(keys[key])
+		if err != nil {
+			return nil, fmt.Errorf("key %s %w", Join(prefix, key), err)
+		}
+		root.place(PrefixOf(key)).adopt(&shape.node, false)
+	}
+	return root, nil
+}
+
+func parentsFirst(keys Keys) []string {
+	return slices.SortedFunc(maps.Keys(keys), func(a, b string) int {
+		return cmp.Or(strings.Count(a, ".")-strings.Count(b, "."), strings.Compare(a, b))
+	})
 }
 
 // slot is a position in the document, which a shape describes, a key fills, or both.
@@ -95,9 +114,13 @@ func (s *slot) adopt(shape *node, borrowed bool) {
 	}
 }
 
+func (s *slot) expectsValue() bool {
+	return s.shape.Kind != "" && s.shape.Kind != kindNull && !s.shape.isContainer()
+}
+
 // indexScalars collects the slots that expect a value. place cannot find them all, because names may contain dots.
 func (s *slot) indexScalars(into map[string][]*slot) {
-	if s.shape.Kind != "" && s.shape.Kind != kindNull && !s.shape.isContainer() {
+	if s.expectsValue() {
 		into[s.key] = append(into[s.key], s)
 	}
 	for _, item := range s.items {
@@ -140,10 +163,11 @@ func (s *slot) binding() bool {
 	return !s.borrowed && s.shape.Kind != "" && s.shape.Kind != kindNull && s.shape.Kind != kindBlank
 }
 
+var errContradiction = errors.New("correct the key, or import the file again with --nested")
+
 // contradiction does not quote the value, which may be a secret.
 func (s *slot) contradiction(problem string) error {
-	return fmt.Errorf("key %s %s, but its shape has the type %s: correct the key, or import the file again with --nested",
-		cmp.Or(s.key, ">"), problem, s.shape.Kind)
+	return fmt.Errorf("key %s %s, but its shape has the type %s: %w", cmp.Or(s.key, ">"), problem, s.shape.Kind, errContradiction)
 }
 
 // build returns the node of a slot, or nil if the document omits it.

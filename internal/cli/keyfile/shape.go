@@ -48,9 +48,13 @@ type node struct {
 	nonstandard bool   // see entry
 }
 
+// storedShape is the value of a shape key. 0.6 ignores unknown fields, but refuses another version or kind.
 type storedShape struct {
 	Version int `json:"cleat_shape"`
 	node
+
+	// Incomplete maps the filter of each unfinished import or rollback to a unique id; see MarkIncomplete.
+	Incomplete map[string]string `json:"incomplete,omitempty"`
 }
 
 func (n *node) isContainer() bool { return n.Kind == kindMapping || n.Kind == kindList }
@@ -81,12 +85,12 @@ func (n *node) valid() bool {
 		kindBoolean, kindTime, kindBinary, kindNull, kindBlank, kindPlain}, n.Kind)
 }
 
-func encodeShape(root *node) []byte {
-	data, _ := json.Marshal(storedShape{shapeVersion, *root}) // It has only strings, booleans and an integer.
+func encodeShape(root *node, incomplete map[string]string) []byte {
+	data, _ := json.Marshal(storedShape{shapeVersion, node{Kind: root.Kind, Items: root.Items}, incomplete}) // It has only strings, booleans and an integer.
 	return data
 }
 
-func parseShape(data []byte) (*node, error) {
+func parseShape(data []byte) (*storedShape, error) {
 	var s storedShape
 	switch err := json.Unmarshal(data, &s); {
 	case s.Version > shapeVersion:
@@ -94,7 +98,7 @@ func parseShape(data []byte) (*node, error) {
 	case err != nil || s.Version != shapeVersion || !s.isContainer() || !s.valid():
 		return nil, errors.New("is not a valid shape: import the file again with --nested")
 	}
-	return &s.node, nil
+	return &s, nil
 }
 
 // IsShapeKey reports whether the last token of a key is ShapeKey.
