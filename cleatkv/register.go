@@ -38,7 +38,7 @@ func (b *Bucket) Register(ctx context.Context, key string, value []byte, options
 	if err := cmp.Or(checkKey(key), checkTTL(ttl)); err != nil {
 		return nil, failed(action, err)
 	}
-	m := &member{Bucket: b, key: key, value: bytes.Clone(value), ttl: (ttl + time.Second - 1).Truncate(time.Second)}
+	m := &member{Bucket: *b, key: key, value: bytes.Clone(value), ttl: (ttl + time.Second - 1).Truncate(time.Second)}
 	if err := b.persist(ctx, func() error { return m.write(ctx, nil) }); err != nil {
 		return nil, failed(action, err) // The lease expires, and with it a write whose reply was lost.
 	}
@@ -65,7 +65,7 @@ func (r *Registration) Close() error { return r.close() }
 
 // member maintains the key of a Registration. It belongs to one goroutine at a time.
 type member struct {
-	*Bucket
+	Bucket
 	key   string
 	value []byte
 	ttl   time.Duration
@@ -74,6 +74,7 @@ type member struct {
 
 func (m *member) keep(ctx context.Context, report func(error)) {
 	attempts := m.api.Attempts(m.ttl)
+	m.api, m.core = m.api.With(attempts), m.core.With(attempts)
 	for pause := m.ttl / renewalsPerTTL; loop.Sleep(ctx, pause); {
 		if m.api.Conn().IsClosed() {
 			report(nats.ErrConnectionClosed)

@@ -15,12 +15,13 @@ import (
 // requests that nats.go lacks. It is safe for concurrent use.
 type API struct {
 	jetstream.JetStream
-	conn *Conn
+	conn     *Conn
+	attempts *Attempts // nil if each request is sent once; see With
 }
 
 // NewAPI binds js to conn, which must wrap js's connection and must not be in use yet.
 func NewAPI(js jetstream.JetStream, conn *Conn) API {
-	a := API{js, conn}
+	a := API{JetStream: js, conn: conn}
 	conn.apiPrefix = a.Prefix()
 	return a
 }
@@ -109,7 +110,21 @@ func (a API) send(ctx context.Context, subject string, body any, exchange func(c
 }
 
 func (a API) exchange(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
-	return a.conn.requestQuick(ctx, &nats.Msg{Subject: a.Prefix() + subject, Data: body})
+	return a.roundTrip(ctx, &nats.Msg{Subject: a.Prefix() + subject, Data: body})
+}
+
+// roundTrip sends a request under the API's policy, and returns its reply. A request that is sent only once fails with
+// nats.ErrDisconnected soon after a reconnect, where nats.go would wait for the timeout.
+//
+// Replies must arrive on nats.go's own subscription. It is the only one that Conn.Drain keeps while the application's
+// handlers finish.
+func (a API) roundTrip(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
+	if a.attempts != nil {
+		return a.attempts.request(ctx, m)
+	}
+	w := a.conn.awaitQuick(ctx, SharedInbox, m.Subject)
+	defer w.end()
+	return a.conn.Conn.RequestMsgWithContext(w, m)
 }
 
 // DecodeReply decodes an API reply, or returns the error that it carries.

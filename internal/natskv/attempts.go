@@ -36,15 +36,24 @@ func (a API) Attempts(ttl time.Duration) *Attempts {
 		pingTimeout: max(min(ttl/4-interval, interval*3/2), pingTimeout), patience: ttl / 10 * 3}
 }
 
-// attemptsKey is the context key under which Conn.requestQuick finds the Attempts of a request.
-type attemptsKey struct{}
+// With returns an API that sends unanswered requests again. Its caller must send one request at a time, and each must be
+// safe to repeat. A refusal may concern only a later copy. A renewal counts from before its first copy.
+func (a API) With(attempts *Attempts) API {
+	a.attempts = attempts
+	return a
+}
 
-// Do calls fn with a context under which unanswered requests are sent again, and moves to another server if failures
-// persist. fn must send one request at a time, and each must be safe to repeat. A refusal may concern only a later copy.
-// A renewal counts from before its first copy.
+// With is API.With for a bucket.
+func (b *Bucket) With(attempts *Attempts) *Bucket {
+	repeating := *b
+	repeating.js = b.js.With(attempts)
+	return &repeating
+}
+
+// Do bounds the requests that fn sends through API.With, and moves to another server if failures persist.
 func (a *Attempts) Do(ctx context.Context, fn func(context.Context) error) error {
 	at := a.conn.attempt(a.pingTimeout)
-	limited, cancel := context.WithTimeout(context.WithValue(ctx, attemptsKey{}, a), a.timeout)
+	limited, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
 	err := fn(limited)
 	if err == nil || WrongRevision(err) || ctx.Err() != nil || at.failover(ctx, err, a.persistent(at)) {

@@ -45,7 +45,7 @@ func OpenWithGettable(ctx context.Context, js jetstream.JetStream, name string) 
 	a := APIOf(js)
 	b, err = a.open(ctx, name, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
 		ask := nats.Header{api.HeaderGettable: {"1"}}
-		m, err := a.conn.requestQuick(ctx, &nats.Msg{Subject: a.Prefix() + subject, Header: ask, Data: body})
+		m, err := a.roundTrip(ctx, &nats.Msg{Subject: a.Prefix() + subject, Header: ask, Data: body})
 		if err == nil {
 			gettable = m.Header.Get(api.HeaderGettable)
 		}
@@ -136,11 +136,7 @@ func (b *Bucket) message(e *Entry, expected *uint64) *nats.Msg {
 func (b *Bucket) publish(ctx context.Context, m *nats.Msg) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.js.Timeout())
 	defer cancel()
-	return b.acknowledged(b.js.conn.requestQuick(ctx, m))
-}
-
-// acknowledged returns the revision in the reply to a write.
-func (b *Bucket) acknowledged(reply *nats.Msg, err error) (uint64, error) {
+	reply, err := b.js.roundTrip(ctx, m)
 	if err != nil {
 		return 0, err
 	}

@@ -83,35 +83,6 @@ func (c *Conn) RequestMsgWithContext(ctx context.Context, m *nats.Msg) (*nats.Ms
 	return c.Conn.RequestMsgWithContext(ctx, m)
 }
 
-// requestQuick is RequestMsgWithContext for a request that the server answers at once. It fails with
-// nats.ErrDisconnected soon after a reconnect, where nats.go would wait for the timeout. Under Attempts.Do, it sends the
-// request again instead.
-func (c *Conn) requestQuick(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
-	if attempts, ok := ctx.Value(attemptsKey{}).(*Attempts); ok {
-		return attempts.request(ctx, m)
-	}
-	return c.requestThen(ctx, m, func() {})
-}
-
-// requestThen sends a quick request once. If it gets to publish the request, it calls sent before it waits.
-func (c *Conn) requestThen(ctx context.Context, m *nats.Msg, sent func()) (*nats.Msg, error) {
-	w := c.awaitQuick(ctx, SharedInbox, m.Subject)
-	defer w.end()
-	return c.Conn.RequestMsgWithContext(sentContext{w, sent}, m)
-}
-
-// sentContext detects the moment between a request's publish and its wait, for which nats.go has no hook: it calls Done
-// only when it starts to wait.
-type sentContext struct {
-	context.Context
-	sent func()
-}
-
-func (c sentContext) Done() <-chan struct{} {
-	c.sent()
-	return c.Context.Done()
-}
-
 // awaitQuick returns a wait that also ends soon after a reconnect.
 func (c *Conn) awaitQuick(ctx context.Context, inbox, subject string) *wait {
 	w := c.await(ctx, inbox, []string{subject})
@@ -207,7 +178,7 @@ type wait struct {
 	earlier  error // the connection's last error before the request, which cannot be its answer
 
 	reconnects uint64      // of the connection, before the request
-	quick      atomic.Bool // see requestQuick
+	quick      atomic.Bool // see awaitQuick
 
 	timer *time.Timer // guarded by conn.mu, like pause
 	pause time.Duration

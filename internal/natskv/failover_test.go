@@ -33,7 +33,7 @@ func TestAttemptsLeaveASilentServer(t *testing.T) {
 	attempts := API{conn: conn}.Attempts(time.Second)
 	attempts.timeout = time.Minute
 	err = attempts.Do(t.Context(), func(ctx context.Context) error {
-		_, err := conn.requestQuick(ctx, nats.NewMsg("renew"))
+		_, err := API{conn: conn}.With(attempts).roundTrip(ctx, nats.NewMsg("renew"))
 		return err
 	})
 	if err != nil || !attempts.Repeated() {

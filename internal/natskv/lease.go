@@ -70,7 +70,7 @@ func (a API) KeepLease(ctx context.Context, bucket string, lease api.LeaseInfo, 
 	for pause := interval; loop.Sleep(ctx, pause); {
 		sent := time.Now()
 		err := attempts.Do(ctx, func(ctx context.Context) error {
-			_, err := a.RenewLease(ctx, bucket, lease.ID)
+			_, err := a.With(attempts).RenewLease(ctx, bucket, lease.ID)
 			return err
 		})
 		switch {

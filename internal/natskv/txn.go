@@ -3,6 +3,7 @@ package natskv
 import (
 	"cmp"
 	"context"
+	"runtime"
 	"slices"
 	"strconv"
 	"sync"
@@ -172,9 +173,35 @@ func (b *Bucket) Newest(ctx context.Context, key string) (*Entry, error) {
 	return e, err
 }
 
-// batchTurn is held while a batch is published. A connection therefore has one open batch on the server, however many
-// goroutines commit.
-type batchTurn struct{ sync.Mutex }
+// batchTurn makes the goroutines of a connection publish their batches one after another, because a server limits the
+// open batches of a user. Batches that interleave are still correct.
+type batchTurn struct {
+	mu        sync.Mutex
+	published uint64          // the connection's count of messages before the previous batch's commit
+	finished  <-chan struct{} // closed when that commit has returned
+}
+
+// open publishes a batch except for its commit. The caller must send that immediately, and then cancel ctx.
+func (t *batchTurn) open(ctx context.Context, nc *nats.Conn, members []*nats.Msg) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	// nats.go publishes a request and waits for its reply in one call, so a commit cannot be sent under the mutex.
+	for t.finished != nil && nc.Stats().OutMsgs == t.published {
+		select {
+		case <-t.finished:
+			t.finished = nil
+		default:
+			runtime.Gosched()
+		}
+	}
+	for _, m := range members {
+		if err := nc.PublishMsg(m); err != nil {
+			return err
+		}
+	}
+	t.published, t.finished = nc.Stats().OutMsgs, ctx.Done()
+	return nil
+}
 
 // sendBatch publishes the messages of an atomic batch, and returns the revision of the last one.
 func (b *Bucket) sendBatch(ctx context.Context, messages []*nats.Msg) (uint64, error) {
@@ -184,29 +211,21 @@ func (b *Bucket) sendBatch(ctx context.Context, messages []*nats.Msg) (uint64, e
 	}
 	w := b.js.conn.await(ctx, SharedInbox, subjects)
 	defer w.end()
-	turn := Shared[batchTurn](b.Conn())
-	turn.Lock()
-	endTurn := sync.OnceFunc(turn.Unlock)
-	defer endTurn()
-	last, sent := len(messages)-1, false
-	for _, m := range messages[:last] {
-		if err := b.Conn().PublishMsg(m); err != nil {
-			return 0, err
-		}
+	last := len(messages) - 1
+	if err := Shared[batchTurn](b.Conn()).open(w, b.Conn(), messages[:last]); err != nil {
+		return 0, err
 	}
-	ctx, cancel := context.WithTimeout(w, b.js.Timeout())
-	defer cancel()
-	revision, err := b.acknowledged(b.js.conn.requestThen(ctx, messages[last], func() { sent = true; endTurn() }))
+	revision, err := b.publish(w, messages[last])
 	if HasCode(err, api.ErrAtomicIncomplete.ErrCode) { // The stream never saw a denied member.
 		return 0, cmp.Or(w.denied(), err)
 	}
-	if last > 0 && (!sent || Denied(err)) {
+	if last > 0 && err != nil && (!IsAPIError(err) || Denied(err)) {
 		b.abandon(messages[0])
 	}
 	return revision, err
 }
 
-// abandon frees the slot of a batch whose commit has not reached the stream. It sends a message that is out of sequence,
+// abandon frees the slot of a batch whose commit may not have reached the stream. It sends a message that is out of sequence,
 // and that no server would store.
 func (b *Bucket) abandon(first *nats.Msg) {
 	_ = b.Conn().PublishMsg(&nats.Msg{Subject: first.Subject, Header: nats.Header{ // Otherwise the batch times out.

@@ -92,7 +92,9 @@ func (c *contender) contend(ctx context.Context) (*Lock, error) {
 		c.notify("the lock's TTL is %s, because bucket %s removes keys after that time", limit, c.Bucket)
 	}
 	c.attempts, c.unleased = c.js.Attempts(c.TTL), c.valueExpires()
-	if err := c.wait(ctx); err != nil {
+	err := c.wait(ctx)
+	c.js, c.bucket = c.js.With(c.attempts), c.bucket.With(c.attempts) // Renewals and releases must succeed within the TTL.
+	if err != nil {
 		_ = c.leave() // Whatever remains expires.
 		return nil, err
 	}

@@ -119,7 +119,7 @@ func (r *renewals) renew(batch []*ticket) {
 		var reply api.LockRenewResponse
 		sent := time.Now()
 		err := attempts.Do(ctx, func(ctx context.Context) (err error) {
-			reply, err = shortest.js.RenewLocks(ctx, shortest.Bucket, contenders)
+			reply, err = shortest.js.With(attempts).RenewLocks(ctx, shortest.Bucket, contenders)
 			return err
 		})
 		if err == nil {

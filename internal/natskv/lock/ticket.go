@@ -116,7 +116,7 @@ func (t *ticket) requestPlace(ctx context.Context, req *api.LockAcquireRequest) 
 		var reply api.LockResponse
 		sent := time.Now()
 		err := attempts.Do(ctx, func(ctx context.Context) error {
-			return t.js.Extension(ctx, t.subject("ACQUIRE"), t.bucket.Info.Config.Name, req, &reply)
+			return t.js.With(attempts).Extension(ctx, t.subject("ACQUIRE"), t.bucket.Info.Config.Name, req, &reply)
 		})
 		t.known = t.known || attempts.Repeated() || !natskv.NoEffect(err) && reply.State != api.LockBusy
 		switch {
@@ -317,7 +317,7 @@ func (t *ticket) release(limit time.Duration) error {
 	attempts := t.js.Attempts(t.TTL)
 	err := t.retry().Do(ctx, func() error {
 		return attempts.Do(ctx, func(ctx context.Context) error {
-			return t.js.Request(ctx, t.subject("RELEASE"), api.LockReleaseRequest{ID: t.id}, nil)
+			return t.js.With(attempts).Request(ctx, t.subject("RELEASE"), api.LockReleaseRequest{ID: t.id}, nil)
 		})
 	})
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
