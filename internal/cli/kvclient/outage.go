@@ -18,7 +18,7 @@ func (o *outage) add(err error) bool {
 	switch {
 	case errors.Is(err, natskv.ErrEnded):
 		return false
-	case natskv.Refused(err) && natskv.Classify(err) != o.refusal:
+	case natskv.Permanent(err) && natskv.Classify(err) != o.refusal:
 		o.refusal = natskv.Classify(err)
 	case o.reported:
 		return false
