@@ -68,6 +68,9 @@ func (c *Cluster) start() (err error) {
 	if err = c.checkRecovered(); err != nil {
 		return err
 	}
+	if err = c.retireUnused(); err != nil {
+		return err
+	}
 	if err = c.joiner.Identify(); err != nil {
 		return err
 	}

@@ -42,8 +42,8 @@ func (c *Cluster) Serving() error {
 	if err := c.checkServer(!c.Clustered() || c.DiskFull()); err != nil && !errors.Is(err, errMetaElection) {
 		return err
 	}
-	if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed {
-		return errRemoved
+	if err := c.Excluded(); err != nil {
+		return err
 	}
 	if !c.reconciler.caughtUp.Load() {
 		if err := c.Opening(); err != nil {
@@ -65,6 +65,9 @@ func (c *Cluster) checkMetaMembership() error {
 	m, conf, self := c.Meta(), c.metaGroup.status().Conf, c.Identity().Member
 	if own := m.Server(c.ServerID()); own != nil && own.Removed {
 		return errRemoved
+	}
+	if _, err := c.joiner.Misplaced(); err != nil {
+		return err
 	}
 	if err := membership.CheckOwnName(c.Host); err != nil {
 		return err
@@ -182,12 +185,6 @@ func (c *Cluster) checkServer(strict bool) error {
 		return errNoMetaState
 	}
 	return nil
-}
-
-// Removed reports whether this server has learned that it was removed or replaced. The server must have joined.
-func (c *Cluster) Removed() bool {
-	self := c.Meta().Server(c.ServerID())
-	return self != nil && self.Removed || c.joiner.ToldRemoved()
 }
 
 // Opening returns an error until a server that has just started has opened all streams and holds its seat in the meta group.

@@ -74,6 +74,21 @@ func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.L
 	return &dataDir{fs: fs, path: dir, cipher: keys.Cipher, log: log}, nil
 }
 
+// InspectDataDir is cluster.InspectDir for the store_dir of a configuration. A server may be running on it.
+func InspectDataDir(c *config.Config) (state cluster.DirState, clusterID uint64, err error) {
+	dir, err := filepath.Abs(c.JetStream.StoreDir)
+	if err != nil {
+		return cluster.DirUnknown, 0, err
+	}
+	keys := Keys(c)
+	keys.Existing = true
+	fs, err := disk.Open(disk.Overlay(disk.Private), dir, keys)
+	if err != nil {
+		return cluster.DirUnknown, 0, err
+	}
+	return cluster.InspectDir(fs, dir)
+}
+
 // encryptRemaining encrypts, in the background, the files that are in plaintext or use an earlier key.
 func (d *dataDir) encryptRemaining() (stop func() error) {
 	idle := func() error { return nil }

@@ -24,6 +24,11 @@ func PrepareNewCluster(fsys vfs.FS, dir string) error {
 			return err
 		}
 	}
+	return MarkNewCluster(fsys, dir)
+}
+
+// MarkNewCluster is PrepareNewCluster for a caller that has checked the directory itself.
+func MarkNewCluster(fsys vfs.FS, dir string) error {
 	if err := durable.MakeDir(fsys, dir); err != nil {
 		return err
 	}

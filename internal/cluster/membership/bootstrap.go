@@ -35,6 +35,7 @@ type Joiner struct {
 	wasRemoved      atomic.Bool // a member has reported this server's removal
 	abandoned       atomic.Bool // see abandonSecondCluster
 	nameClashLogged host.Instant
+	foreignRoutes   foreignRoutes
 
 	mu          sync.Mutex
 	machine     *bootstrap.Machine // nil before run
@@ -56,7 +57,10 @@ const bootstrapStep = 200 * time.Millisecond
 
 // NewJoiner returns the Joiner of a server that has not read its identity yet.
 func NewJoiner(h *host.Host, p *peers.Peers, g MetaGroup, w *Witness, r *Roster) *Joiner {
-	return &Joiner{host: h, peers: p, group: g, witness: w, roster: r, runID: host.RandomID()}
+	return &Joiner{
+		host: h, peers: p, group: g, witness: w, roster: r, runID: host.RandomID(),
+		foreignRoutes: foreignRoutes{byAddress: make(map[string]foreignCluster)},
+	}
 }
 
 // Identify loads the server's identity, and any bootstrap proposal that it accepted before a restart.

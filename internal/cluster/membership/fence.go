@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 )
@@ -20,15 +21,16 @@ import (
 // learns of it stops: its clients would see a state that the cluster has abandoned.
 
 // foreign says why a server of another cluster is refused.
-func (f *Joiner) foreign(name string, g *peers.Greeting) error {
-	f.checkGivenUp(name, g)
+func (f *Joiner) foreign(from peer.Hello, g *peers.Greeting) error {
+	f.checkGivenUp(from.Name, g)
 	ours := f.host.Identity().Cluster
 	if m := f.host.Meta(); m != nil {
 		if former, ok := m.Former(g.Cluster); ok {
 			return fmt.Errorf("the refused server belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add the refused server as a new one, restart it on another data directory, and keep the old one because it may hold streams that the recovery lost",
 				g.Cluster, former.Server, time.Unix(0, former.Time).UTC().Format(time.RFC3339))
 		}
-		if !slices.Contains(g.Former, ours) {
+		linked := f.invited(from, g) || f.routedCluster().id == g.Cluster
+		if linked && !slices.Contains(g.Former, ours) && f.witness.current() {
 			f.abandonSecondCluster(m, g)
 		}
 	}
@@ -41,13 +43,9 @@ var errSecondCluster = errors.New("it bootstrapped a second cluster while the me
 // servers with the names of all of ours, and more. That is the situation of a seed that started with an empty disk
 // before the members could reach it. The condition cannot hold on both sides.
 func (f *Joiner) abandonSecondCluster(m *meta.Machine, g *peers.Greeting) {
-	var theirs witnessGreeting
-	if json.Unmarshal(g.Others[witnessKey], &theirs) != nil {
-		return
-	}
-	ours := m.Servers()
-	unknown := func(s *meta.Server) bool { return !slices.Contains(theirs.Members, s.Name) }
-	if len(ours) == 0 || len(ours) >= len(theirs.Members) || slices.ContainsFunc(ours, unknown) || len(m.Streams("")) > 0 {
+	ours, theirs := m.Servers(), memberNames(g)
+	unknown := func(s *meta.Server) bool { return !slices.Contains(theirs, s.Name) }
+	if len(ours) == 0 || len(ours) >= len(theirs) || slices.ContainsFunc(ours, unknown) || len(m.Streams("")) > 0 {
 		return
 	}
 	if f.abandoned.Swap(true) { // Several members may connect concurrently.
@@ -55,6 +53,13 @@ func (f *Joiner) abandonSecondCluster(m *meta.Machine, g *peers.Greeting) {
 	}
 	err := durable.Replace(f.host.Options.FS, filepath.Join(f.host.Options.Dir, host.RemovedMark), ".new", []byte(secondClusterMark))
 	f.host.Fail(fmt.Errorf("this server is stopping because %w; %w", errSecondCluster, cmp.Or(err, host.ErrRestart)))
+}
+
+// memberNames returns the names of the servers in a peer's cluster, or nil if its handshake lacks them.
+func memberNames(g *peers.Greeting) []string {
+	var told witnessGreeting
+	_ = json.Unmarshal(g.Others[witnessKey], &told)
+	return told.Members
 }
 
 // secondClusterMark is the content of RemovedMark for errSecondCluster.

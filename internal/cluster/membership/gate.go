@@ -16,10 +16,13 @@ func (f *Joiner) Greet(from peer.Hello) error {
 	if err := json.Unmarshal(from.Extra, &g); err != nil {
 		return fmt.Errorf("malformed handshake: %w", err)
 	}
+	f.noteRoute(from, &g)
 	id := f.host.Identity()
 	switch {
 	case id.Cluster != 0 && g.Cluster != 0 && id.Cluster != g.Cluster:
-		return f.foreign(from.Name, &g)
+		return f.foreign(from, &g)
+	case id.Blank() && !f.invited(from, &g) && !f.introduced(from.Server, g.Cluster):
+		return errUninvited
 	case g.MessagesOnly || f.host.Options.MessagesOnly: // Servers without JetStream do not bootstrap, so their routes need not match.
 	case id.Cluster == 0 && g.Cluster == 0 && !g.Notices && !slices.Equal(g.Seeds, f.peers.Seeds()):
 		return fmt.Errorf("cannot bootstrap with a server of an earlier version unless cluster.routes is identical on both (peer: %v, this server: %v); make the lists identical, or run this version on all servers",
@@ -46,6 +49,7 @@ func (f *Joiner) Refused(by peer.Hello) {
 	var g peers.Greeting
 	if err := json.Unmarshal(by.Extra, &g); err == nil {
 		f.checkGivenUp(by.Name, &g)
+		f.noteRoute(by, &g)
 	}
 	switch {
 	case by.RefusalCode == peer.RefusedRemoved,

@@ -101,7 +101,10 @@ func (f *Joiner) ReceiveJoin(from uint64, payload []byte) error {
 func (f *Joiner) validateJoin(m *joinRequest) {
 	prior := f.host.Meta().Prior(m.Server)
 	known := prior.ID == m.Server.ID
+	outnumbered, misplaced := f.Misplaced()
 	switch {
+	case outnumbered:
+		f.answer(m, &joinAnswer{Err: misplaced.Error()})
 	case known && prior.Removed:
 		f.answer(m, &joinAnswer{Err: api.ErrServerNotMember.Error()})
 	case known && m.Lost != prior.Member && m.Server.Route == prior.Route:
@@ -254,5 +257,5 @@ func (f *Joiner) hasNoData() bool {
 	return f.host.Identity().Blank() || m != nil && len(m.AllServers()) == 0 && !slices.ContainsFunc(f.host.Log.Groups(), isStream)
 }
 
-// ToldRemoved reports whether a member has refused this server because it was removed.
-func (f *Joiner) ToldRemoved() bool { return f.wasRemoved.Load() }
+// ToldRemoved reports whether a member has said that this server was removed.
+func (f *Joiner) ToldRemoved() bool { return f.wasRemoved.Load() || f.witness.toldRemoved() }

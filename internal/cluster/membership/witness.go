@@ -55,11 +55,15 @@ type progressFrame struct {
 	Progress  host.Progress     `json:"progress"`
 	Connected map[uint64]uint64 `json:"connected"`      // the process of each server; 0 for an earlier release
 	Lost      []uint64          `json:"lost,omitempty"` // Raft ids of the sender's sole replicas that are lost for good
+
+	// Removed lists the connected servers that are no longer members. One that lagged never receives that log entry.
+	Removed []uint64 `json:"removed,omitempty"`
 }
 
 // peerLinks holds the servers that a peer reported as connected, and the time of that report.
 type peerLinks struct {
 	servers map[uint64]uint64
+	removed []uint64
 	at      time.Time
 }
 
@@ -191,6 +195,18 @@ func (w *Witness) reported(server uint64, match func(process uint64) bool) bool 
 	return false
 }
 
+// toldRemoved reports whether a peer has recently listed this server as removed.
+func (w *Witness) toldRemoved() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, l := range w.links { // order: any
+		if time.Since(l.at) < peerLinksTTL && slices.Contains(l.removed, w.host.ServerID()) {
+			return true
+		}
+	}
+	return false
+}
+
 func (w *Witness) receive(from uint64, payload []byte) error {
 	var f progressFrame
 	if err := json.Unmarshal(payload, &f); err != nil {
@@ -198,7 +214,7 @@ func (w *Witness) receive(from uint64, payload []byte) error {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.links[from], w.lost[from] = peerLinks{f.Connected, time.Now()}, f.Lost
+	w.links[from], w.lost[from] = peerLinks{f.Connected, f.Removed, time.Now()}, f.Lost
 	if f.Progress.After(w.seen[from]) {
 		w.seen[from], w.changed = f.Progress, w.changed || f.Progress.Run != 0
 		w.announce()
@@ -248,6 +264,9 @@ func (w *Witness) Run() {
 		w.mu.Lock()
 		for _, server := range up {
 			f.Connected[server] = w.processes[server]
+			if s := w.host.Meta().Server(server); s != nil && s.Removed {
+				f.Removed = append(f.Removed, server)
+			}
 		}
 		f.Lost = w.lost[w.host.ServerID()]
 		w.mu.Unlock()

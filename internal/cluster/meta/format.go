@@ -75,6 +75,8 @@ const (
 
 	FormatHistories = 12 // a stream records where its history branched
 
+	FormatInvitations = 14 // a server says whether a configured route has made it call
+
 	FormatOrigins = 12 // the scope of a lease command can deny keys without regard to case
 
 	FormatConditions = 12 // buckets accept atomic batches, which can check keys without writing them

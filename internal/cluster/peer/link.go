@@ -260,7 +260,8 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		conn = dialTLS(conn, cfg)
 	}
 	conn.SetDeadline(time.Now().Add(helloTimeout))
-	if err := writeHello(conn, t.helloTo(tg.address, lane)); err != nil {
+	own := t.helloTo(tg.address, lane)
+	if err := writeHello(conn, own); err != nil {
 		if strangerBehindTLS(err) {
 			s := t.ask(ctx, tg.address)
 			t.meet(tg, s)
@@ -280,6 +281,7 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		return err
 	}
 	h.locate(raw)
+	h.Dialed, h.Configured = tg.address, own.Configured
 	if h.Server == t.opts.Server {
 		return errSelf
 	}

@@ -3,6 +3,7 @@ package peer
 import (
 	"crypto/subtle"
 	"errors"
+	"slices"
 )
 
 // errCredentials says what to change, because both servers log it. Each of two servers opens its own connections to the
@@ -47,6 +48,7 @@ func (t *Transport) stillAuthenticates(h Hello, checked *credentials) bool {
 // helloTo returns the handshake for an outbound connection.
 func (t *Transport) helloTo(address string, lane Lane) Hello {
 	h := t.hello(lane)
+	h.Configured = t.opts.Routes != nil && slices.Contains(t.opts.Routes(), address)
 	if l := t.opts.Login; l != nil {
 		h.URLUser, h.URLPassword = l.Credentials(address)
 	}

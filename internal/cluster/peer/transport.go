@@ -76,6 +76,11 @@ type Hello struct {
 	// Paces is set by a server that returns probes in its pongs and accepts frames in parts.
 	Paces bool `json:"paces,omitempty"`
 
+	// Configured is set if the dialed address is one of the caller's configured routes, and not one that it has learned.
+	Configured bool `json:"configured,omitempty"`
+	// Dialed is the address at which the other server has answered. It is empty if that server has called.
+	Dialed string `json:"-"`
+
 	// Near and Far are the hosts of this server and of the other one as the connection has them, which are not told.
 	Near netip.Addr `json:"-"`
 	Far  netip.Addr `json:"-"`
@@ -122,6 +127,8 @@ type Options struct {
 	// TLS is asked at the beginning of each connection, so that certificates can be changed. Both sides present theirs. nil: plain.
 	TLS    func() *tls.Config
 	Logger *slog.Logger
+
+	Routes func() []string // returns the configured routes; may be nil
 
 	// The network; nil: TCP. An error of ECONNREFUSED says that nobody listens there.
 	ListenOn func(address string) (net.Listener, error)

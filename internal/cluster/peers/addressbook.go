@@ -131,6 +131,17 @@ func (b *addressBook) known() (map[uint64]announcedAddress, map[uint64]map[uint6
 	return maps.Clone(b.greeted), maps.Clone(b.reported)
 }
 
+// Reported reports whether a peer has said that it is connected to a server.
+func (p *Peers) Reported(server uint64) bool {
+	_, reported := p.addresses.known()
+	for _, routes := range reported { // order: any will do
+		if _, ok := routes[server]; ok {
+			return true
+		}
+	}
+	return false
+}
+
 // wanted returns the addresses to dial. It also forgets the addresses of servers that are neither cluster members nor
 // recently connected.
 func (b *addressBook) wanted(now time.Time) []string {

@@ -22,7 +22,7 @@ func (p *Peers) Listen(h peer.Handler) (err error) {
 	o := p.host.Options
 	if p.Transport, err = peer.Listen(peer.Options{
 		Cluster: o.Route.Cluster, Server: p.host.ServerID(), Name: o.Name, Listen: o.Route.Listen,
-		Login: o.Route.Login, TLS: o.Route.TLS, Logger: o.Logger,
+		Login: o.Route.Login, TLS: o.Route.TLS, Logger: o.Logger, Routes: p.Seeds,
 		ListenOn: o.Route.ListenOn, Dial: o.Route.Dial,
 	}, h); err != nil {
 		return err
