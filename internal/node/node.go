@@ -184,6 +184,7 @@ func (n *node) run(ctx context.Context) (err error) {
 		n.startMonitor, // First of all listeners: it tells how far the start has come.
 		n.startProfile,
 		n.startStreams,
+		n.watchExclusion,
 		n.watchUnconfigured,
 		n.reviewGrants,
 		func() error { return n.leaf.start() },

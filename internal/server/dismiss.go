@@ -44,3 +44,23 @@ func (s *Server) SetIsolated(isolated bool) {
 	s.mu.Unlock()
 	s.broadcastInfo()
 }
+
+// SetExcluded records whether this server is outside its cluster. It then disconnects and refuses all clients but those of
+// the system account, which may be examining or removing it.
+func (s *Server) SetExcluded(excluded bool) {
+	s.excluded.Store(excluded)
+	if !excluded {
+		return
+	}
+	for _, c := range s.connections() {
+		if c.turnedAway() && c.leaving.Load() == nil {
+			c.note(ServerExcluded)
+			c.leave()
+		}
+	}
+}
+
+func (c *conn) turnedAway() bool {
+	a := c.client.Account()
+	return c.srv.excluded.Load() && a != nil && a != c.srv.broker.System()
+}

@@ -35,6 +35,10 @@ func (c *conn) authenticate() bool {
 		return false
 	}
 	c.tell(true)
+	if c.turnedAway() {
+		c.fail(errExcluded, ServerExcluded)
+		return false
+	}
 	return true
 }
 

@@ -32,6 +32,7 @@ const (
 	ServerIsolated
 	SessionEnded
 	ServerSlow
+	ServerExcluded
 )
 
 var reasonTexts = [...]string{
@@ -60,6 +61,7 @@ var reasonTexts = [...]string{
 	ServerIsolated:                "Server Isolated",
 	SessionEnded:                  "Session Ended",
 	ServerSlow:                    "Server Not Keeping Up",
+	ServerExcluded:                "Server Not A Member",
 }
 
 func (r Reason) String() string {
@@ -99,5 +101,6 @@ var (
 	errProtocolVersion = errors.New("invalid client protocol")
 	errNeedsHeaders    = errors.New("no responders requires headers support")
 	errInternal        = errors.New("Internal Error")
+	errExcluded        = errors.New("this server is not a member of the cluster; connect to another one")
 	errPublishSubject  = errors.New("Invalid Publish Subject")
 )

@@ -27,6 +27,7 @@ type Server struct {
 	sessions *auth.Sessions
 	opts     atomic.Pointer[Options] // Replaced as a whole by Reload.
 	lastID   atomic.Uint64
+	excluded atomic.Bool // see SetExcluded
 
 	mu struct {
 		sync.Mutex

@@ -49,7 +49,8 @@ func (s *Service) acceptLoop(l net.Listener) {
 		c.sock, c.ticket = ticket.Meter(nc), ticket
 		if !s.add(c) {
 			nc.Close()
-			return
+			ticket.Release()
+			continue
 		}
 		s.running.Go(c.serveInbound)
 	}

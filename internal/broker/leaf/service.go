@@ -21,6 +21,8 @@ type Service struct {
 	ctx     context.Context // canceled by Close
 	stop    context.CancelFunc
 
+	suspended atomic.Bool // see SetSuspended
+
 	mu struct {
 		sync.Mutex
 		listener     net.Listener
@@ -86,11 +88,21 @@ func (s *Service) Close() error {
 	return nil
 }
 
-// add registers a connection. It returns false if the service is closing.
+// SetSuspended closes all connections and prevents new ones, until it is called with false.
+func (s *Service) SetSuspended(suspended bool) {
+	was := s.suspended.Swap(suspended)
+	if suspended && !was {
+		for _, c := range s.connections() {
+			c.close("Server Not A Member")
+		}
+	}
+}
+
+// add registers a connection. It returns false if the service is closing or suspended.
 func (s *Service) add(c *conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ctx.Err() != nil {
+	if s.ctx.Err() != nil || s.suspended.Load() {
 		return false
 	}
 	s.mu.conns[c.id] = c
