@@ -16,7 +16,7 @@ func (k *clusterCommand) okToStopCommand() *cobra.Command {
 		Short: "Check that a server can stop without losing a quorum",
 		Long: `Exits with 0 only if the meta group and every replicated bucket and stream keep a caught-up quorum without the server,
 and with 4 otherwise. It changes nothing, and requires a user of the system account. A replica counts only if its
-server completes an fsync now.
+server completes an fsync now. Unless --for-good is given, the route certificate on the server's disk must work too.
 
 Buckets with one replica on the server are listed, because they are offline while it is stopped. Use --for-good before
 you discard the server's disk: those buckets then fail the check too.`,

@@ -192,6 +192,9 @@ func serverMain(exe string, args []string) int {
 	case f.Probe != "":
 		return probeServer(exe, f.Probe, c)
 	case f.Check:
+		if err := c.RouteCertificateError(); err != nil {
+			return fail(exe, err)
+		}
 		return checked(exe, c)
 	case f.NewCluster:
 		return fail(exe, prepareNewCluster(c))

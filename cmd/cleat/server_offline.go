@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/setup"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/node"
@@ -20,6 +21,9 @@ const exitNeedsRestart = 3
 func testReload(exe string, f config.Flags, c *config.Config) int {
 	f.ConfigFile = f.TestReload
 	next, err := config.Load(&f)
+	if err == nil {
+		err = next.RouteCertificateError()
+	}
 	if err != nil {
 		return fail(exe, err)
 	}
@@ -57,9 +61,13 @@ func prepareNewCluster(c *config.Config) error {
 	if !c.JetStream.Enabled || !c.Cluster.Enabled() {
 		return errors.New("--new-cluster needs the configuration of a cluster's server with JetStream; give it with -c")
 	}
+	prepare := host.PrepareNewCluster
+	if state, _, _ := node.InspectDataDir(c); state == cluster.DirUnused {
+		prepare = host.MarkNewCluster // The server moves that state aside when it starts.
+	}
 	dir, err := filepath.Abs(c.JetStream.StoreDir)
 	if err == nil {
-		err = host.PrepareNewCluster(disk.OwnedLike(dir), dir)
+		err = prepare(disk.OwnedLike(dir), dir)
 	}
 	if err == nil {
 		fmt.Fprintf(cli.Stderr, "cleat: prepared %s for a new cluster, which forms when all servers are prepared and running\n", dir)

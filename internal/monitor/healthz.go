@@ -55,7 +55,7 @@ func parseHealthzQuery(values url.Values) (HealthzQuery, error) {
 func (m *Monitor) Healthz(q HealthzQuery) (*Healthz, int) {
 	var warnings []HealthWarning
 	if q.Details && m.src.Warnings != nil {
-		warnings = m.src.Warnings()
+		warnings = m.src.Warnings(q.HealthQuery)
 	}
 	problems := m.problems(q)
 	if len(problems) == 0 {

@@ -26,7 +26,7 @@ type Sources struct {
 	Routes    func() []Route
 	Leaves    func() []Leaf
 	Health    Health
-	Warnings  func() []HealthWarning
+	Warnings  func(HealthQuery) []HealthWarning
 	Raft      func() cluster.Stats // nil without JetStream
 	// ReloadRejected reports whether the last configuration reload failed.
 	ReloadRejected func() bool
@@ -238,6 +238,9 @@ type HealthQuery struct {
 
 	// Fsync first tests the disk with a write. It is available only to the system account, not over HTTP.
 	Fsync bool `json:"fsync"`
+	// RouteCertificate tries the certificate on disk against the peers, and reports a failure as a HealthRestart warning. It is
+	// not available over HTTP either.
+	RouteCertificate bool `json:"route-certificate"`
 
 	// If set, only that one.
 	Account  string `json:"account"`
@@ -270,4 +273,5 @@ const (
 	HealthQuota       = "QUOTA"
 	HealthCertificate = "CERTIFICATE"
 	HealthReload      = "RELOAD"
+	HealthRestart     = "RESTART" // the server could not rejoin after a restart
 )

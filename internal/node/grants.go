@@ -17,6 +17,9 @@ import (
 // Warnings returns what the configuration check, the start-up and a reload report about a valid configuration.
 func Warnings(c *config.Config) []string {
 	all := slices.Concat(c.Warnings, c.CertificateWarnings(time.Now()))
+	if err := c.RouteCertificateWarning(time.Now()); err != nil {
+		all = append(all, err.Error())
+	}
 	for _, u := range c.AllUsers() {
 		if entries := authz.EntriesBeyondGrants(userRules(u)); len(entries) > 0 && !c.ExclusiveGrants {
 			all = append(all, fmt.Sprintf("user %q may publish to %q, which opens buckets beyond its grants; "+

@@ -89,11 +89,19 @@ func (h nodeHealth) readiness() []monitor.HealthProblem {
 }
 
 // warnings returns the conditions that need an operator, whether or not they fail the health check.
-func (h nodeHealth) warnings() (all []monitor.HealthWarning) {
+func (h nodeHealth) warnings(q monitor.HealthQuery) (all []monitor.HealthWarning) {
 	n, now := h.n, time.Now()
 	for _, cert := range n.cfg.Load().Certificates {
 		if cert.Overdue(now) {
 			all = append(all, monitor.HealthWarning{Type: monitor.HealthCertificate, Warning: cert.Describe(now)})
+		}
+	}
+	if err := n.certificates.Load().routeFault; err != nil {
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthCertificate, Warning: err.Error() + "; replace it and reload"})
+	}
+	if q.RouteCertificate {
+		if err := n.checkRouteCertificate(); err != nil {
+			all = append(all, monitor.HealthWarning{Type: monitor.HealthRestart, Warning: "it could not rejoin after a restart, because " + err.Error()})
 		}
 	}
 	if n.reloadRejected.Load() { // The reason may quote the configuration, which this page's readers must not see.

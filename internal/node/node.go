@@ -112,6 +112,7 @@ type node struct {
 
 	reloadRejected atomic.Bool // the last reload failed
 	certificates   atomic.Pointer[certificates]
+	routeTrials    chan struct{} // a semaphore; see checkRouteCertificate
 
 	broker   *broker.Broker
 	front    *server.Server
@@ -155,7 +156,7 @@ func Run(ctx context.Context, o Options) error {
 		n := &node{
 			world: o.World, console: o.Console, check: o.Check, flags: o.Flags, log: o.Log, start: time.Now(),
 			serving: make(chan struct{}), signals: o.Signals, ready: o.Ready, fatal: make(chan error, 1), left: make(chan struct{}),
-			reloads: make(chan chan error),
+			reloads: make(chan chan error), routeTrials: make(chan struct{}, routeTrialsMax),
 		}
 		n.configure(o.Config)
 		err := n.run(ctx)

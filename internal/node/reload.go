@@ -28,6 +28,9 @@ func (n *node) reload() (err error) {
 	if err := CheckReload(n.cfg.Load(), next); err != nil {
 		return err
 	}
+	if err := n.checkReloadedCertificate(next); err != nil {
+		return err
+	}
 	certs, err := loadCertificates(next, n.log.Logger, n.fail)
 	if err != nil {
 		return err

@@ -24,6 +24,8 @@ type certificates struct {
 
 	leafRemotes map[string]*tls.Config // by the name of the remote in the configuration
 
+	routeFault error // why no route can use peers, or nil
+
 	stapler *revocation.Stapler
 }
 
@@ -75,6 +77,7 @@ func loadCertificates(c *config.Config, log *slog.Logger, revoked func(error)) (
 			return nil, fmt.Errorf("%s: %w", place.name, err)
 		}
 	}
+	all.routeFault = c.RouteCertificateError()
 	all.leafRemotes = make(map[string]*tls.Config)
 	for _, r := range c.LeafNodes.Remotes {
 		if r.TLS == nil {

@@ -153,7 +153,7 @@ func (v *View) fetchSystem(ask Ask, servers []reply[monitor.Varz]) error {
 		})
 		v.Name = s.Server.Cluster
 	}
-	healthy, err := askServers[monitor.Healthz](ask, "$SYS.REQ.SERVER.PING.HEALTHZ", `{"details":true}`, len(servers))
+	healthy, err := askServers[monitor.Healthz](ask, "$SYS.REQ.SERVER.PING.HEALTHZ", `{"details":true,"route-certificate":true}`, len(servers))
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ const metaVotersMax = 5
 type StopReport struct {
 	Server string `json:"server"`
 	OK     bool   `json:"ok"`
-	// Blockers are the replicated groups that would not keep a caught-up quorum.
+	// Blockers are the replicated groups that would not keep a caught-up quorum, and why the server could not rejoin.
 	Blockers []string `json:"blockers"`
 	// Offline are the streams whose only replica is on the server.
 	Offline []StreamName `json:"offline"`
@@ -91,6 +91,11 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 	if m := v.Meta; m != nil {
 		if why := v.quorumWithout(name, m.Leader, m.Others, min(m.Size, metaVotersMax), true); why != "" {
 			r.Blockers = append(r.Blockers, "the meta group "+why)
+		}
+	}
+	for _, w := range v.Server(name).Warnings {
+		if w.Type == monitor.HealthRestart && !forGood {
+			r.Blockers = append(r.Blockers, w.Warning)
 		}
 	}
 	if forGood && v.mayHideStreams(name) {

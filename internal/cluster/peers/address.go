@@ -3,6 +3,7 @@ package peers
 import (
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 
@@ -41,6 +42,19 @@ func (p *Peers) advertised() string {
 		return withPort(a, listen)
 	}
 	return located(listen, p.ownHost.get())
+}
+
+// OwnAddresses returns the addresses at which peers may dial this server: first the advertised one, and then every server's
+// routes, except those that are known to lead elsewhere.
+func (p *Peers) OwnAddresses() []string {
+	routes, targets := p.Seeds(), p.Transport.Targets()
+	for _, id := range p.PeerIDs() {
+		routes = append(routes, p.PeerInfo(id).Seeds...)
+	}
+	elsewhere := func(route string) bool {
+		return len(targets[route]) > 0 && !slices.Contains(targets[route], p.host.ServerID())
+	}
+	return append([]string{p.advertised()}, slices.DeleteFunc(routes, elsewhere)...)
 }
 
 // withPort gives an address that names a host alone the port of another one.
