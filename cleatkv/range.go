@@ -36,6 +36,7 @@ type RangeOptions struct {
 // Range yields the keys that match a filter, such as ">" or "users.*.name", in byte order. An error is the last result.
 //
 // It reads one page at a time. A past state is consistent across pages, but current keys can change between them.
+// Range is not part of a transaction, even if [Bucket.Update] calls it; see [Tx.GetMany].
 func (b *Bucket) Range(ctx context.Context, filter string, o RangeOptions) iter.Seq2[Entry, error] {
 	read := b.rangeCurrent
 	if o.Revision != 0 || !o.Time.IsZero() {
