@@ -13,7 +13,8 @@
 //
 // A call retries through an outage until its context ends, so give it a deadline to bound the wait. The context applies
 // only to the call: a [Lock], [Lease], [Registration] or [View] lasts until it is released. The methods that release
-// them take no context, so that they work during a shutdown, and give up after the JetStream timeout (5 s by default).
+// them take no context, so that they work during a shutdown, and return after the JetStream timeout (5 s by default).
+// A release that has not succeeded by then continues in the background, until the TTL has passed.
 //
 // # The connection
 //
@@ -44,6 +45,7 @@ func Failover() nats.Option {
 	return func(o *nats.Options) error {
 		o.PingInterval, o.MaxPingsOut = time.Second, 2
 		o.AllowReconnect, o.MaxReconnect, o.ReconnectWait = true, -1, time.Second/2
+		o.IgnoreAuthErrorAbort = true // A server may refuse a valid login for a while, as during a password change.
 		// A write to a hung server blocks once the socket's buffer is full, and blocks the pings with it.
 		o.FlusherTimeout, o.ReconnectOnFlusherError = 5*time.Second, true
 		return nil

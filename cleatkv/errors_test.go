@@ -82,3 +82,19 @@ func TestCompilesOnlyWhatNATSDoes(t *testing.T) {
 		}
 	}
 }
+
+func TestFailoverOutlastsRefusedLogins(t *testing.T) {
+	r := newRig(t, "no_auth_user: admin\nauthorization { users: [{user: admin}, {user: app, password: p}] }", jetstream.KeyValueConfig{})
+	var logins atomic.Int64
+	nc := r.connect(cleatkv.Failover(), nats.ReconnectWait(time.Millisecond), nats.UserInfoHandler(func() (string, string) {
+		if n := logins.Add(1); n > 1 && n < 6 {
+			return "app", "wrong"
+		}
+		return "app", "p"
+	})).Conn()
+	check(nc.ForceReconnect())
+	wait.True(t, "the end of the reconnect", func() bool { return nc.IsConnected() || nc.IsClosed() })
+	if nc.IsClosed() {
+		t.Errorf("the connection gave up after %d logins", logins.Load())
+	}
+}
