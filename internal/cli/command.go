@@ -125,6 +125,17 @@ const suggestionDistance = 2
 var natsCommands = []string{"account", "bench", "con", "consumer", "context", "ctx", "events", "object", "pub", "rep", "reply", "req", "request",
 	"rtt", "s", "schema", "service", "str", "stream", "sub", "top", "traffic"}
 
+// taskHints answers the words that name a task for which cleat has a flag or another command.
+var taskHints = map[string][]string{
+	"undo": {"return keys to an earlier state: cleat kv rollback BUCKET --to TIME"},
+	"unlock": {"take a lock from its holder: cleat kv del BUCKET KEY",
+		"free the lock of a dead holder immediately: cleat lock BUCKET KEY --release TOKEN"},
+	"user":  {addUserHint},
+	"users": {addUserHint},
+}
+
+const addUserHint = "add a user to a generated cluster: cleat init DIRECTORY --add-user NAME --grant ACTIONS:BUCKET"
+
 // Group makes cmd one that only holds others: alone it prints its help, an unknown subcommand is an
 // error.
 func Group(cmd *cobra.Command) *cobra.Command {
@@ -134,8 +145,13 @@ func Group(cmd *cobra.Command) *cobra.Command {
 			return cmd.Help()
 		}
 		e := Usagef("unknown command %q for %q", args[0], cmd.CommandPath())
-		for _, s := range suggestions(cmd, args[0]) {
-			e.Hints = append(e.Hints, "did you mean "+s+"?")
+		// The other groups have their own meaning of undo.
+		if hints := taskHints[args[0]]; hints != nil && (!cmd.HasParent() || cmd.Name() == "kv") {
+			e.Hints = slices.Clone(hints)
+		} else {
+			for _, s := range suggestions(cmd, args[0]) {
+				e.Hints = append(e.Hints, "did you mean "+s+"?")
+			}
 		}
 		if !cmd.HasParent() && slices.Contains(natsCommands, args[0]) {
 			e.Hints = append(e.Hints, "the nats tool has this command and works with cleat: nats "+Words(args...))
