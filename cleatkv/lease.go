@@ -65,7 +65,7 @@ func (b *Bucket) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	return &Lease{id: info.ID, ctx: held, revoke: sync.OnceValue(func() error {
 		lost := held.release()
 		renewing.Wait()
-		return cmp.Or(lost, b.revoke(info.ID))
+		return cmp.Or(lost, b.revoke(info.ID, ttl))
 	})}, nil
 }
 
@@ -76,14 +76,15 @@ func (b *Bucket) grant(ctx context.Context, ttl time.Duration) (api.LeaseInfo, e
 	return b.api.GrantLease(ctx, b.core.Name, ttl)
 }
 
-func (b *Bucket) revoke(id string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), b.api.Timeout())
-	defer cancel()
-	return failed("revoke lease "+id, b.persist(ctx, func() error {
-		if _, err := b.api.RevokeLease(ctx, b.core.Name, id, ""); !natskv.LeaseEnded(err) {
-			return err
-		}
-		return nil
+func (b *Bucket) revoke(id string, ttl time.Duration) error {
+	// A lease does not expire during a failover, so even a short one gets the whole timeout.
+	return failed("revoke lease "+id, b.api.Release(max(ttl, b.api.Timeout()), func(ctx context.Context) error {
+		return b.persist(ctx, func() error {
+			if _, err := b.api.RevokeLease(ctx, b.core.Name, id, ""); !natskv.LeaseEnded(err) {
+				return err
+			}
+			return nil
+		})
 	}))
 }
 
@@ -98,5 +99,5 @@ func (l *Lease) Attach() PutOption { return optionFunc(func(s *settings) { s.lea
 func (l *Lease) Context() context.Context { return l.ctx }
 
 // Revoke ends the lease and deletes its keys. It returns [ErrLost] if the lease was lost before. If it cannot reach the
-// bucket, the lease expires. Further calls return the same result.
+// bucket, it fails and keeps trying in the background. Further calls return the same result.
 func (l *Lease) Revoke() error { return l.revoke() }

@@ -23,6 +23,9 @@ type Lock struct {
 // Lock waits for the lock that `cleat lock BUCKET KEY` takes. Waiters get it in order of arrival. A lock is not
 // reentrant: each call is a contender of its own, also within one goroutine. If ctx ends first, the call gives up its
 // place in the queue.
+//
+// A lock needs a key of its own, and never replaces data. If the key has held a value that does not expire for about
+// five seconds, the call fails with [ErrConflict].
 func (b *Bucket) Lock(ctx context.Context, key string, options ...HoldOption) (*Lock, error) {
 	return b.acquire(ctx, key, processName(), lock.Forever, options)
 }
@@ -81,7 +84,7 @@ func (l *Lock) Fence() UpdateOption {
 }
 
 // Unlock releases the lock. Call it when the work has stopped, also after a loss, for which it returns [ErrLost]. If
-// it cannot reach the bucket, the lock expires. Further calls return the same result.
+// it cannot reach the bucket, it fails and keeps trying in the background. Further calls return the same result.
 func (l *Lock) Unlock() error { return l.unlock() }
 
 // Leader is the leader of an election, or the holder of a lock. Token is 0 if there is none.

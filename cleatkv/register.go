@@ -52,7 +52,7 @@ func (b *Bucket) Register(ctx context.Context, key string, value []byte, options
 		if r.err.Store(&errClosed); m.lease == "" {
 			return nil
 		}
-		return b.revoke(m.lease)
+		return b.revoke(m.lease, m.ttl)
 	})
 	return r, nil
 }

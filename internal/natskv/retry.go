@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/sys/loop"
@@ -75,6 +76,32 @@ func (a API) Persist(ctx context.Context, until time.Time, retrying func(error),
 		failover = a.Attempt()
 		return fn()
 	})
+}
+
+// Release calls fn, which frees something that would otherwise expire after ttl, and returns its error within the API's
+// timeout. After an outage, it keeps calling fn in the background until ttl has passed or the connection is closed.
+func (a API) Release(ttl time.Duration, fn func(context.Context) error) error {
+	expiry := time.Now().Add(ttl)
+	attempt := func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), min(a.Timeout(), time.Until(expiry)))
+		defer cancel()
+		return fn(ctx)
+	}
+	pending := func(err error) bool {
+		return err != nil && !Permanent(err) && !a.conn.IsClosed() && time.Now().Before(expiry)
+	}
+	err := attempt()
+	if pending(err) {
+		go func() {
+			_ = Retry{While: pending}.Do(context.Background(), func() error { // If this fails too, it expires.
+				if !a.conn.IsConnected() { // The requests would fill the application's reconnect buffer.
+					return nats.ErrDisconnected
+				}
+				return attempt()
+			})
+		}()
+	}
+	return err
 }
 
 // repeat runs a watch again and again, until ctx is done or the connection is closed for good. It passes each error to

@@ -2,6 +2,7 @@ package lock
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -21,6 +22,12 @@ const (
 	Forever time.Duration = -1
 
 	retryPause = 100 * time.Millisecond
+
+	// dataWait is how long a call without Options.Notify waits while the lock's key holds data. Only an error can tell its
+	// caller, but a brief value may be the lock of a program that creates and deletes the key itself.
+	dataWait = 5 * time.Second
+
+	occupiedByData = "occupied by a value that is not a lock (" + api.LockHintOccupied + ")"
 )
 
 // Options describe a contender.
@@ -34,10 +41,22 @@ type Options struct {
 
 func (o *Options) name() string { return o.Bucket + " > " + o.Key }
 
+func (o *Options) subject(verb string) string {
+	return api.LockSubject + verb + "." + o.Bucket + "." + o.Key
+}
+
 func (o *Options) notify(format string, args ...any) {
 	if o.Notify != nil {
 		o.Notify(fmt.Sprintf(format, args...))
 	}
+}
+
+// withGrant adds the grant that the lock needs to a denial. It returns other errors as they are.
+func (o *Options) withGrant(err error) error {
+	if !errors.Is(err, natskv.ErrDenied) && !natskv.HasCode(err, api.ErrKeysDenied.ErrCode) {
+		return err
+	}
+	return errDenied.Errorf("the lock %s needs the grant write:%s:%s: %w", o.name(), o.Bucket, o.Key, natskv.Violation(err))
 }
 
 // leaseTTL returns the TTL in whole seconds, as the server requires.
@@ -49,7 +68,8 @@ type call struct {
 	js    natskv.API
 	start time.Time
 
-	announced, warned bool // the user has been told that the call waits, or that it retries
+	announced, warned bool      // the user has been told that the call waits, or that it retries
+	dataSince         time.Time // when the call found data in the key; zero if it holds none
 
 	// If the call has waited on the server, these are the bucket's epoch then and the longest TTL of a holder. In another
 	// epoch, the bucket may have forgotten a holder that still runs.
@@ -69,7 +89,7 @@ func Acquire(ctx context.Context, js natskv.API, o Options) (*Lock, error) {
 		return err
 	})
 	if err != nil {
-		return nil, err
+		return nil, o.withGrant(err)
 	}
 	return c.acquire(ctx, b)
 }
@@ -93,10 +113,14 @@ func (c *call) acquire(ctx context.Context, b *natskv.Bucket) (*Lock, error) {
 		refusal = err
 	}
 	l, err := c.acquireByWriting(ctx)
-	if refusal != nil && natskv.Denied(err) { // The denial of an internal key alone would suggest the wrong grant.
-		err = fmt.Errorf("%w; before that, the lock request was refused: %v", err, refusal)
+	switch {
+	case !natskv.Denied(err):
+		return l, err
+	case natskv.Denied(refusal): // The denial of an internal key would suggest the wrong grant.
+		return nil, c.withGrant(refusal)
 	}
-	return l, err
+	return nil, errDenied.Errorf("the server cannot keep the lock %s, so locking needs read+write grants for %s and %[2]s._cleat.*: %w",
+		c.name(), c.Key, natskv.Violation(err))
 }
 
 // declined reports whether the server has definitely refused a lock request that ordinary requests can replace.
@@ -123,12 +147,33 @@ func whileOpening(ctx context.Context, js natskv.API, bucket string, until time.
 	}, fn)
 }
 
-// announce reports once that the call waits. holder describes the lock's state.
-func (c *call) announce(holder func() string) {
+// announce reports that the call waits: at first, and whenever the key comes to hold data. holder describes the lock's
+// state.
+func (c *call) announce(data bool, holder func() string) {
+	if !data {
+		c.dataSince = time.Time{}
+	} else if c.dataSince.IsZero() {
+		c.dataSince, c.announced = time.Now(), false
+	}
 	if !c.announced && c.Notify != nil {
 		c.notify("waiting for %s, which is %s", c.name(), holder())
 	}
 	c.announced = true
+}
+
+// blockedByData reports whether the call has waited for dataWait.
+func (c *call) blockedByData() bool {
+	return c.Notify == nil && !c.dataSince.IsZero() && time.Since(c.dataSince) >= dataWait
+}
+
+// isData reports whether an entry is a value that no lock has written.
+func isData(e *natskv.Entry) bool { return e.Exists() && leaseOf(e) == "" && claimOf(e).id == "" }
+
+// isLastingData reports whether an entry is data that does not go away by itself.
+func isLastingData(b *natskv.Bucket, e *natskv.Entry) bool {
+	ttl := e.Header.Get(jetstream.MsgTTLHeader)
+	expires := ttl != "never" && (ttl != "" || b.Info.Config.MaxAge > 0)
+	return isData(e) && !expires && e.Header.Get(api.HeaderSession) == ""
 }
 
 // warn reports once that the call retries.
@@ -142,8 +187,8 @@ func (c *call) warn(err error) {
 // describe says why a lock is not free, given its key's latest entry.
 func describe(e *natskv.Entry, newEpoch bool) string {
 	switch {
-	case e.Exists() && leaseOf(e) == "" && claimOf(e).id == "":
-		return "occupied by a value that is not a lock"
+	case isData(e):
+		return occupiedByData
 	case e.Exists():
 		return fmt.Sprintf("held by %.80q", e.Value)
 	case newEpoch:

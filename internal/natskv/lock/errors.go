@@ -10,6 +10,7 @@ var (
 	ErrKeyInUse = &natskv.Kind{Class: natskv.ClassConflict, Text: "one of the lock's own keys has a value"}
 	ErrMirror   = &natskv.Kind{Class: natskv.ClassInvalid, Text: "the bucket is a mirror"}
 	ErrSlow     = &natskv.Kind{Class: natskv.ClassBusy, Text: "the server took more than half of the lock's TTL to respond"}
+	errDenied   = &natskv.Kind{Class: natskv.ClassDenied, Text: "the user may not take the lock"}
 	errInvalid  = &natskv.Kind{Class: natskv.ClassInvalid, Text: "the key or the bucket cannot hold a lock"}
 )
 
@@ -19,4 +20,10 @@ var (
 	ErrExpired      = &natskv.Kind{Class: natskv.ClassUnavailable, Text: "the lock could not be renewed in time"}
 	ErrWriteRefused = &natskv.Kind{Class: natskv.ClassUnavailable, Text: "the write that renews an unleased lock was refused"}
 	errLeaseRefused = &natskv.Kind{Class: natskv.ClassUnavailable, Text: "the renewal of the lock's lease was refused"}
+)
+
+// Reasons for which a forced release is refused.
+var (
+	ErrWrongToken  = &natskv.Kind{Class: natskv.ClassConflict, Text: "no holder has that token"}
+	ErrCannotForce = &natskv.Kind{Class: natskv.ClassUnsupported, Text: "a forced release needs cleat 0.7 on all servers, and a finalized upgrade"}
 )

@@ -122,13 +122,16 @@ func (c *contender) wait(ctx context.Context) error {
 			wake = time.Now().Add(retryPause)
 		case c.interrupted: // The keys may be from a new epoch.
 			wake = time.Now().Add(retryPause)
-		case expired && !c.abandoned():
+		case expired && !c.abandoned(), c.blockedByData() && isLastingData(c.bucket, c.value.Entry):
 			return ErrHeld.Errorf("%s is %s", c.name(), c.holder())
 		default:
-			c.announce(c.holder)
+			c.announce(isData(c.value.Entry), c.holder)
 			c.enqueue(ctx)
 			if c.occupied() { // The value may expire without a marker, which no watch reports.
 				wake = time.Now().Add(c.TTL)
+			}
+			if isData(c.value.Entry) {
+				wake = time.Now().Add(min(c.TTL, dataWait))
 			}
 			if end := c.start.Add(c.Wait); c.Wait != Forever && !expired && end.Before(wake) {
 				wake = end
@@ -355,8 +358,20 @@ func (c *contender) editQueue(ctx context.Context, edit func([]string) []string)
 // leave gives up the lock or the place in the queue, and stops the watches.
 func (c *contender) leave() error {
 	defer c.stop()
-	ctx, cancel := context.WithTimeout(context.Background(), min(c.js.Timeout(), c.TTL))
-	defer cancel()
+	watching := true
+	return c.js.Release(c.TTL, func(ctx context.Context) error {
+		if !watching { // In a new epoch, the revisions that were seen may be those of another holder.
+			if err := c.refresh(ctx); err != nil {
+				return err
+			}
+		}
+		watching = false
+		return c.withdraw(ctx)
+	})
+}
+
+// withdraw undoes the contender's writes. It can be repeated.
+func (c *contender) withdraw(ctx context.Context) error {
 	if len(c.unanswered) > 0 {
 		_ = natskv.Retry{While: func(err error) bool { return c.transient(ctx, err) }}.Do(ctx, func() error {
 			return c.attempts.Do(ctx, c.settle) // If it fails, so do the requests below.

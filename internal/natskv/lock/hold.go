@@ -42,6 +42,9 @@ func newLock(o Options, id, lease string, token uint64, renewed time.Time) *Lock
 	return l
 }
 
+// ID identifies this hold, for ReleaseFor.
+func (l *Lock) ID() string { return l.id }
+
 // Lost is closed when the holder must stop working. Err then says why.
 func (l *Lock) Lost() <-chan struct{} { return l.lost.Done() }
 
@@ -81,7 +84,8 @@ func (l *Lock) renewed() time.Time {
 	return l.mu.renewed
 }
 
-// Release stops the renewals and frees the lock. If Release fails, the lock is freed when its TTL expires.
+// Release stops the renewals and frees the lock. The holder must have stopped, because Release can block for longer than
+// the lock lasts. After an outage, it fails and continues in the background; see natskv.API.Release.
 func (l *Lock) Release() error {
 	defer l.giveUp.Stop()
 	return l.release()

@@ -30,14 +30,17 @@ const (
 
 var errPlaceLost = &natskv.Kind{Class: natskv.ClassUnavailable, Text: "the place in the queue was lost"}
 
-// ticket is a contender on the server: a lease that waits for a lock or holds it. A lost ticket is never used again, so
-// its state only advances, in whatever order the replies arrive.
+// ticket is a contender on the server: a lease that waits for a lock or holds it. Each ticket has a fresh id, so
+// a delayed release cannot end a later hold.
 type ticket struct {
 	*call
 	bucket  *natskv.Bucket
 	id      string
-	known   bool // the server may know the ticket, so it must be released
 	changed chan struct{}
+
+	known      bool   // the server may know the ticket, so it must be released
+	unanswered bool   // an acquire may still be on its way, so the release must retire the id
+	reconnects uint64 // of the connection, before the first acquire
 
 	mu struct {
 		sync.Mutex
@@ -46,19 +49,11 @@ type ticket struct {
 	}
 }
 
-type ticketState struct {
-	api.LockStatus
-	waitedIn string    // the epoch in which the ticket last waited for a holder
-	renewed  time.Time // when the last confirmed acquire or renewal was sent
-	granted  time.Time // when the ticket learned that it holds the lock
-	failure  error     // of the last renewal
-}
-
 // acquireOnServer takes tickets until one of them gets the lock.
 func (c *call) acquireOnServer(ctx context.Context, b *natskv.Bucket) (l *Lock, err error) {
 	again := func(err error) bool { return errors.Is(err, errPlaceLost) || errors.Is(err, ErrSlow) }
 	err = natskv.Retry{While: again, Until: c.until(), Retrying: c.warn}.Do(ctx, func() (err error) {
-		t := &ticket{call: c, bucket: b, id: nuid.Next(), changed: make(chan struct{}, 1)}
+		t := &ticket{call: c, bucket: b, id: nuid.Next(), changed: make(chan struct{}, 1), reconnects: c.js.Conn().Stats().Reconnects}
 		if err = t.join(ctx); err == nil {
 			l, err = t.await(ctx)
 		}
@@ -68,10 +63,6 @@ func (c *call) acquireOnServer(ctx context.Context, b *natskv.Bucket) (l *Lock, 
 		return nil
 	})
 	return l, err
-}
-
-func (t *ticket) subject(verb string) string {
-	return api.LockSubject + verb + "." + t.Bucket + "." + t.Key
 }
 
 // retry returns the policy for the ticket's requests, all of which can be repeated.
@@ -118,7 +109,8 @@ func (t *ticket) requestPlace(ctx context.Context, req *api.LockAcquireRequest) 
 		err := attempts.Do(ctx, func(ctx context.Context) error {
 			return t.js.With(attempts).Extension(ctx, t.subject("ACQUIRE"), t.bucket.Info.Config.Name, req, &reply)
 		})
-		t.known = t.known || attempts.Repeated() || !natskv.NoEffect(err) && reply.State != api.LockBusy
+		t.unanswered = t.unanswered || attempts.Repeated() || err != nil && !natskv.NoEffect(err)
+		t.known = t.known || t.unanswered || err == nil && reply.State != api.LockBusy
 		switch {
 		case err == nil:
 			t.update(reply.LockStatus, reply.Epoch, sent)
@@ -168,7 +160,10 @@ func (t *ticket) await(ctx context.Context) (*Lock, error) {
 		case s.failure != nil:
 			t.warn(s.failure)
 		default:
-			t.announce(func() string { return t.holder(ctx) })
+			t.announce(s.Reason == api.LockReasonOccupied, func() string { return t.holder(ctx) })
+			if t.blockedByData() && t.dataStays(ctx) {
+				return nil, ErrHeld
+			}
 		}
 		select {
 		case <-t.changed:
@@ -195,7 +190,7 @@ func (t *ticket) hold() *Lock {
 	l.release = func() error {
 		watch.Stop()
 		stop()
-		return t.release(min(t.js.Timeout(), t.TTL))
+		return t.release()
 	}
 	t.mu.lock = l
 	return l
@@ -228,38 +223,20 @@ func (t *ticket) state() ticketState {
 }
 
 // update records a reply. sent is the time of its request if that renews the lease, and otherwise zero.
-func (t *ticket) update(now api.LockStatus, epoch string, sent time.Time) {
+func (t *ticket) update(status api.LockStatus, epoch string, sent time.Time) {
 	defer loop.Wake(t.changed)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s, l := &t.mu.ticketState, t.mu.lock
-	switch {
-	case s.State == api.LockLost:
-		return
-	// A delayed acquire can give the id a second lease. The server may have served another holder in between.
-	case now.State == api.LockLost, s.Lease != "" && now.Lease != s.Lease, s.Token != 0 && now.Token != 0 && now.Token != s.Token:
-		if s.State = api.LockLost; l != nil && l.ErrAt(l.GiveUpAt()) == nil {
-			l.lose(ErrTaken.Errorf("lost %s: another client changed or deleted it, or its lease was ended", t.name()))
-		}
-		return
-	case s.State == api.LockHeld && now.State != api.LockHeld:
-		// The grant has overtaken this reply. A later request would not find the holder waiting, unless the bucket has
-		// gone back in time.
-		if now = s.LockStatus; sent.After(s.granted) {
-			return
-		}
-	case s.State != api.LockHeld && now.State == api.LockHeld:
-		s.granted = time.Now()
-	}
-	now.HolderTTL = max(now.HolderTTL, s.HolderTTL)
-	if s.LockStatus = now; now.State == api.LockWaiting && now.Reason != api.LockReasonEpoch {
-		s.waitedIn = epoch
-	}
-	if !sent.IsZero() {
-		if s.renewed, s.failure = sent, nil; l != nil {
-			l.noteRefusal(nil)
-			l.extend(sent)
-		}
+	t.mu.ticketState = t.mu.after(report{status, epoch, sent, time.Now()})
+	switch l := t.mu.lock; {
+	case l == nil:
+	case t.mu.State != api.LockLost:
+		l.noteRefusal(t.mu.failure)
+		l.extend(t.mu.renewed)
+	case time.Now().Before(l.GiveUpAt()):
+		l.lose(ErrTaken.Errorf("lost %s: another client changed or deleted it, or its lease was ended", t.name()))
+	default:
+		l.lose(l.expired())
 	}
 }
 
@@ -268,19 +245,29 @@ func (t *ticket) fail(err error) {
 	defer loop.Wake(t.changed)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.mu.failure = err; t.mu.lock != nil {
+	t.mu.failure = err
+	if t.mu.lock != nil {
 		t.mu.lock.noteRefusal(err)
 	}
 }
 
 // holder says why the ticket does not have the lock.
 func (t *ticket) holder(ctx context.Context) string {
+	if t.state().Reason == api.LockReasonOccupied {
+		return occupiedByData
+	}
 	e, err := t.bucket.Last(ctx, t.Key)
 	s := t.state()
 	if err != nil || s.Lease != "" && leaseOf(e) == s.Lease { // The user need not be allowed to read the key.
 		e = new(natskv.Entry)
 	}
 	return describe(e, s.Reason == api.LockReasonEpoch)
+}
+
+// dataStays reports whether the key holds lasting data. It assumes so if the user may not read the key.
+func (t *ticket) dataStays(ctx context.Context) bool {
+	e, err := t.bucket.Last(ctx, t.Key)
+	return natskv.Denied(err) || err == nil && isLastingData(t.bucket, e)
 }
 
 // abandon releases a ticket that the caller will not get, and returns the error to report.
@@ -292,10 +279,10 @@ func (t *ticket) abandon(ctx context.Context, cause error) error {
 	if t.known {
 		released, done := context.WithCancel(brief)
 		defer func() { <-released.Done() }()
-		go func(limit time.Duration) {
+		go func() {
 			defer done()
-			_ = t.release(limit) // Otherwise the ticket expires.
-		}(min(t.TTL, time.Minute))
+			_ = t.release() // Otherwise the ticket expires.
+		}()
 	}
 	switch {
 	case !errors.Is(cause, ErrHeld):
@@ -304,24 +291,4 @@ func (t *ticket) abandon(ctx context.Context, cause error) error {
 		return ErrHeld.Errorf("%s is %s: %w", t.name(), t.holder(brief), ctx.Err())
 	}
 	return ErrHeld.Errorf("%s is %s", t.name(), t.holder(ctx))
-}
-
-// release gives up the lock or the place in the queue. After a takeover, it lets the next holder start early.
-func (t *ticket) release(limit time.Duration) error {
-	t.renewals().remove(t)
-	t.mu.Lock()
-	t.mu.State, t.mu.lock = api.LockLost, nil
-	t.mu.Unlock()
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
-	defer cancel()
-	attempts := t.js.Attempts(t.TTL)
-	err := t.retry().Do(ctx, func() error {
-		return attempts.Do(ctx, func(ctx context.Context) error {
-			return t.js.With(attempts).Request(ctx, t.subject("RELEASE"), api.LockReleaseRequest{ID: t.id}, nil)
-		})
-	})
-	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		return nil
-	}
-	return err
 }
