@@ -222,7 +222,7 @@ func TestLockList(t *testing.T) {
 			}, func() string { return s.file("list") })
 			held, err := s.kv.Get(t.Context(), "k")
 			s.check(err)
-			if l := locks[0]; l.Key != "k" || l.Holder != "host a" || l.Token != held.Revision() || l.Waiters[0] != "host b" || (l.Lease != nil) != (name == "leased") {
+			if l := locks[0]; l.Key != "k" || l.State != "held" || l.Holder != "host a" || l.Token != held.Revision() || l.Waiters[0] != "host b" || (l.Lease != nil) != (name == "leased") {
 				t.Error(s.file("list"))
 			}
 		})
@@ -278,4 +278,63 @@ func TestLockExplainsItsWaitAfterMemoryIsLost(t *testing.T) {
 	if got := s.file("lost"); !strings.Contains(got, "from before the bucket lost data") {
 		t.Errorf("got %q", got)
 	}
+}
+
+// says runs a command to its end, and checks its exit code and output.
+func (s *stage) says(code int, text, command string) {
+	s.Helper()
+	s.exits(s.start("said", strings.Fields(command)...), code)
+	if !strings.Contains(s.file("said"), text) {
+		s.Fatalf("cleat %s did not print %q:\n%s", command, text, s.file("said"))
+	}
+}
+
+func TestLockReleaseOfADeadHolder(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	holder := s.start("holder", "elect", "B", "k", "first", "--ttl=1h")
+	s.await("holder", "first")
+	s.check(holder.Process.Kill())
+	s.exits(holder, -1)
+	s.check(s.kv.Delete(t.Context(), "k"))
+	s.says(2, "confirmation", "lock B k --release 1")
+	s.says(4, "cleat lock B --list", "lock B k --release 2 --force")
+	s.says(0, "B,k,first,1,,", "lock B --list -o csv")
+	s.says(0, "deposed", "lock B --list")
+	s.says(0, "Released B > k", "lock B k --release 1 --force")
+	s.says(0, "ran", "lock B k --no-wait -- echo ran")
+}
+
+func TestLockListMarksPlainLeasedKeys(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	lease, err := natskv.APIOf(s.js).GrantLease(t.Context(), "B", time.Hour)
+	s.check(err)
+	s.says(0, "", "kv put B member v --lease "+lease.ID)
+	s.says(0, "leased key", "lock B --list")
+}
+
+func TestLockNamesTheMissingGrant(t *testing.T) {
+	s := newStageWith(t, `no_auth_user: admin
+		authorization { users: [{user: admin}, {user: reader, password: p, kv: [{bucket: B, allow: [read]}]},
+			{user: narrow, password: p, kv: [{bucket: B, keys: [other], allow: [read, write]}]},
+			{user: stranger, password: p, kv: [{bucket: C, allow: [read, write]}]}] }`, jetstream.KeyValueConfig{})
+	for _, user := range []string{"reader", "narrow", "stranger"} {
+		for _, action := range []string{"-- true", "--release 1 --force"} {
+			s.says(6, "needs the grant write:B:k", "lock B k --password p --user "+user+" "+action)
+			if strings.Contains(s.file("said"), "_cleat") {
+				t.Error(s.file("said"))
+			}
+		}
+	}
+}
+
+func TestLockTellsAWaiterThatTheKeyHoldsData(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	s.start("holder", "elect", "B", "k", "first")
+	s.await("holder", "first")
+	waiter := s.start("waiter", "lock", "B", "k", "--", "true")
+	s.await("waiter", "held by")
+	s.put("k", "paid")
+	s.await("waiter", api.LockHintOccupied)
+	s.check(s.kv.Delete(t.Context(), "k"))
+	s.exits(waiter, 0)
 }

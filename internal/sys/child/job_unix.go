@@ -91,11 +91,9 @@ func StartJob(cmd *exec.Cmd, deadline time.Time) (_ *Job, err error) {
 
 // helper returns the command that runs this executable as a helper process.
 func helper(arg string) (*exec.Cmd, error) {
-	exe := "/proc/self/exe" // An upgrade may have replaced the file.
-	if _, err := os.Stat(exe); err != nil {
-		if exe, err = os.Executable(); err != nil {
-			return nil, err
-		}
+	exe, err := executable()
+	if err != nil {
+		return nil, err
 	}
 	return &exec.Cmd{Path: exe, Args: []string{os.Args[0], WatchdogArg, arg}}, nil
 }
