@@ -256,7 +256,9 @@ func (rc *reconciler) openReplica(s *Stream) error {
 		return nil
 	}
 	s.awaits.Set(time.Now())
-	err := s.start(replica.Config{ID: l.id, Machine: l.machine, First: len(a.Genesis) > 0 && a.Genesis[0] == l.id, Clock: s.logTime})
+	err := s.start(replica.Config{
+		ID: l.id, Machine: l.machine, First: len(a.Genesis) > 0 && a.Genesis[0] == l.id, Clock: s.logTime, Weight: stream.Weight,
+	})
 	rc.c.repairer.opened(s, l.id, err)
 	if err != nil {
 		return err

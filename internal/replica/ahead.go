@@ -1,6 +1,8 @@
 package replica
 
 import (
+	"slices"
+
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
@@ -18,7 +20,7 @@ const (
 // must not lose a term or a membership, so only commands of the term that is already applied qualify. Raft delivers the
 // entries again after the fsync, and apply skips them.
 func (r *Replica) applyAhead(out *turnOutput) {
-	if r.applied >= r.hard.Commit || r.appends == 0 || r.shard.diskStalled() < aheadTicks {
+	if r.applied >= r.hard.Commit || r.appends == 0 || r.shard.diskStalled() < aheadTicks || r.outOfTime() {
 		return
 	}
 	if !r.cfg.ApplyAhead || r.cfg.LogOnly || r.failed != nil || r.installing || r.appliedTerm != r.hard.Term || r.delivered == 0 {
@@ -28,17 +30,14 @@ func (r *Replica) applyAhead(out *turnOutput) {
 	if err != nil {
 		return // Raft will deliver them.
 	}
-	before := r.applied
-	for _, e := range entries {
-		if e.GetType() != pb.EntryNormal || len(e.GetData()) == 0 || e.GetTerm() != r.appliedTerm {
-			break
-		}
-		if err := r.apply(e); err != nil {
-			r.Fail(err)
-			return
-		}
+	end := slices.IndexFunc(entries, func(e *pb.Entry) bool {
+		return e.GetType() != pb.EntryNormal || len(e.GetData()) == 0 || e.GetTerm() != r.appliedTerm
+	})
+	if end >= 0 {
+		entries = entries[:end]
 	}
-	if r.applied > before {
+	applied := r.applySome(entries)
+	if applied > 0 && r.failed == nil {
 		out.applied = append(out.applied, r)
 	}
 }

@@ -26,6 +26,13 @@ const (
 	packBytesMax    = 64 << 10
 )
 
+const (
+	// EntryWeight is the Config.Weight that fills a log entry. A turn can end only between entries.
+	EntryWeight = 16
+	// roundWeight bounds a replication round, because the group's reads wait for every committed entry.
+	roundWeight = 16 * EntryWeight
+)
+
 var errPack = errors.New("replica: malformed log entry")
 
 // pack is a set of commands on their way into one log entry, with those who wait for results.
@@ -35,6 +42,7 @@ type pack struct {
 	waiters []Waiter
 
 	commandBytes int
+	weight       int // see Config.Weight
 
 	// reserved is the share of the commands in total; see Replica.Reserve.
 	reserved int64
@@ -77,7 +85,7 @@ func (p *pack) release() {
 }
 
 func (p *pack) full(next int) bool {
-	return len(p.waiters) >= packCommandsMax || len(p.waiters) > 0 && len(p.data)+next > packBytesMax
+	return len(p.waiters) >= packCommandsMax || p.weight >= EntryWeight || len(p.waiters) > 0 && len(p.data)+next > packBytesMax
 }
 
 func (p *pack) add(size int, encode func([]byte) []byte, w Waiter) {

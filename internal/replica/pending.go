@@ -18,6 +18,7 @@ type pendingProposals struct {
 	returning bool // the batches are about to be requeued, and no new command may overtake them
 	closed    error
 	budget    *Budget
+	weigh     func(command []byte) int // Config.Weight
 
 	reserved atomic.Int64 // see Replica.Reserve; includes the batches in flight
 }
@@ -45,6 +46,9 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 	}
 	p := in.batches[n-1]
 	p.add(size, encode, w)
+	if in.weigh != nil {
+		p.weight += in.weigh(p.data[len(p.data)-size:])
+	}
 	p.reserved, p.total = p.reserved+reserved, &in.reserved
 	p.charge(in.budget)
 	p.commandBytes += size
@@ -55,16 +59,18 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 	return wake, nil
 }
 
-// take removes and returns the oldest pending batches that fit into limit bytes, and at least one. If leadership was
-// lost and the batches must be requeued, it returns all of them, and new proposals fail with ErrReturning until unblock
-// is called. Once take has returned a batch, new commands do not wake the shard until resume is called, because they
-// must wait for the next replication round anyway.
+// take removes and returns the oldest pending batches that fit into limit bytes and roundWeight, and at least one.
+// If leadership was lost and the batches must be requeued, it returns all of them, and new proposals fail with
+// ErrReturning until unblock is called. Once take has returned a batch, new commands do not wake the shard until resume
+// is called, because they must wait for the next replication round anyway.
 func (in *pendingProposals) take(limit int) (batches []*pack, returning bool) {
 	in.Lock()
 	defer in.Unlock()
-	n := 0
+	n, weight := 0, 0
 	for _, p := range in.batches {
-		if limit -= len(p.data); limit < 0 && n > 0 && !in.returning {
+		limit -= len(p.data)
+		weight += p.weight
+		if (limit < 0 || weight > roundWeight) && n > 0 && !in.returning {
 			break
 		}
 		in.bytes, in.commands = in.bytes-p.commandBytes, in.commands-len(p.waiters)

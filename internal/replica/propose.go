@@ -115,7 +115,7 @@ func (r *Replica) Queued() int { return r.pending.len() }
 // Deciding reports whether commands are in flight and the replica has work left that may tell their outcomes. That work waits for
 // nothing but the local disk. Owner only.
 func (r *Replica) Deciding() bool {
-	return len(r.inflight.batches) > 0 && (r.appends > 0 || r.raft.HasReady())
+	return len(r.inflight.batches) > 0 && (r.appends > 0 || len(r.applies) > 0 || r.raft.HasReady())
 }
 
 // full reports whether pending batches have to wait: for the pipeline to admit a round, for a log write or for an

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -125,26 +124,25 @@ func (r *Replica) deliver(responses []*pb.Message, out *turnOutput) {
 	}
 }
 
-// applyCommitted executes the committed entries that collect set aside.
+// applyCommitted applies the committed entries that collect set aside, as far as this turn has time for them.
 func (r *Replica) applyCommitted(out *turnOutput) {
 	defer r.rescue()
-	for len(r.applies) > 0 && r.failed == nil {
-		m := r.applies[0]
-		r.applies = slices.Delete(r.applies, 0, 1)
-		if r.cfg.LogOnly {
-			r.retention.passOver(m.GetEntries())
-			r.deliver(m.GetResponses(), out)
-			continue
-		}
-		for _, e := range m.GetEntries() {
-			if err := r.apply(e); err != nil {
-				r.Fail(err)
+	for len(r.applies) > 0 && r.failed == nil && !r.outOfTime() {
+		entries := r.applies[0].GetEntries()
+		n := len(entries)
+		switch {
+		case r.cfg.LogOnly:
+			r.retention.passOver(entries)
+		case r.installing: // The snapshot includes the backlog, and another goroutine is writing the state machine.
+		default:
+			n = r.applySome(entries)
+			if r.failed != nil {
 				return
 			}
-			r.delivered = e.GetIndex()
+			r.delivered = entries[n-1].GetIndex()
+			out.applied = append(out.applied, r)
 		}
-		out.applied = append(out.applied, r)
-		r.deliver(m.GetResponses(), out)
+		r.reportApplied(n)
 	}
 	r.applyAhead(out)
 	r.inflight.refuseLost(r.applied, r.appliedTerm)

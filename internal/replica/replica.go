@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -73,6 +74,14 @@ type Config struct {
 	// PipelineDepth is the depth of both pipelines until a round has been timed, see pipeline.go. It lets a simulator
 	// without a clock keep several rounds in flight. 0 means one round.
 	PipelineDepth int
+
+	// ApplyTime is how long the replica may apply entries in one turn; 0 selects the default. An entry counts as at least
+	// a nanosecond, so a simulator without a clock can set a number of entries.
+	ApplyTime time.Duration
+
+	// Weight returns the work that a command may cause beyond what its size implies, from 0 to EntryWeight. It runs
+	// under a lock, on any goroutine. Nil means 0.
+	Weight func(command []byte) int
 
 	// Clock gives the time that commands are stamped with, by that of the wall clock. It is called on the owner's goroutine. Nil: that is it.
 	Clock func(wall int64) int64
@@ -178,7 +187,9 @@ type Replica struct {
 	appends     int           // WAL writes submitted and not finished
 	held        bool          // pending proposals are waiting for in-flight capacity
 	paused      bool          // a round waits for its pipeline's spacing, see Shard.retryAfterPause
-	applies     []*pb.Message // MsgStorageApply of this turn
+	applies     []*pb.Message // MsgStorageApply; between turns, the backlog
+	applyTime   time.Duration // spent on them in this turn
+	postponed   []*pb.Message // MsgApp that wait for the backlog
 	installing  bool          // a snapshot is on its way into the machine
 	behind      []*pb.Message // MsgStorageAppend that wait for it
 	commands    [][]byte      // scratch
@@ -220,7 +231,7 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 	}
 	r := &Replica{cfg: cfg, shard: s, conf: conf, confBytes: at.Conf, applied: at.Index, appliedTerm: at.Term, inflight: inflight{incarnation: cfg.Incarnation, batches: make(map[uint64]*pack)}}
 	r.flow.r, r.reads.r, r.quiescence.r, r.candidate.r, r.retention.r = r, r, r, r, r
-	r.pending.budget = cfg.Budget
+	r.pending.budget, r.pending.weigh = cfg.Budget, cfg.Weight
 	r.readLeaseHolder.r, r.grantor.r = r, r
 	r.readLeaseHolder.noteApplied()
 	// The commit index is not synced by itself, so the machine may know of a later one.
@@ -307,7 +318,7 @@ func (r *Replica) tick() {
 	r.membersDue = !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0
 	r.reads.retryReads()
 	r.readLeaseHolder.tickLease()
-	if r.ticks%electionTicks == 0 {
+	if r.ticks%electionTicks == 0 && len(r.applies) == 0 { // The backlog may have their outcomes.
 		r.inflight.refuseOld(r.ticks)
 	}
 }

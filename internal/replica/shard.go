@@ -204,6 +204,7 @@ func (s *Shard) Turn(tick bool) {
 	}
 	now := s.env.Now()
 	for _, r := range s.dirty {
+		r.applyTime = 0
 		r.grantor.release()
 		r.proposePacks(now)
 		r.reads.askReads()
@@ -300,13 +301,14 @@ func (s *Shard) sendLate(all bool) {
 	s.flush()
 }
 
-// settle applies, and goes on until no replica has anything left to do.
+// settle applies entries until every replica is idle or has used up its share of the turn.
 func (s *Shard) settle() {
 	await := false
 	for len(s.dirty) > 0 {
 		batch := s.dirty
 		for _, r := range batch {
 			r.applyCommitted(&s.out)
+			s.receivePostponed(r)
 		}
 		s.dirty = s.spareDirty[:0]
 		for _, r := range batch {
@@ -323,8 +325,12 @@ func (s *Shard) settle() {
 				s.env.LeaderChanged(r)
 				called = true
 			}
-			if r.failed == nil && (len(r.applies) > 0 || called && r.raft.HasReady()) {
+			switch {
+			case r.failed != nil:
+			case called && r.raft.HasReady(), len(r.applies) > 0 && !r.outOfTime():
 				s.touch(r)
+			case len(r.applies) > 0, r.applied < r.hard.Commit && r.outOfTime():
+				s.push(event{kind: evProposals, r: r}) // The next turn continues.
 			}
 			if r.held {
 				s.resumeProposals(r)
@@ -365,7 +371,10 @@ func (s *Shard) handle(ev *event) {
 		ev.r.reads.addRead(ev.read)
 		s.mark(ev.r)
 	case evMessage:
-		s.receive(ev.r, ev.message)
+		postponed := ev.r.postpone(ev.message)
+		if !postponed {
+			s.receive(ev.r, ev.message)
+		}
 	case evWritten:
 		if ev.took > 0 {
 			s.writes.sync.add(s.now, ev.took)

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -25,6 +26,26 @@ const (
 	writeStepRemovals = 128  // from a retention window's backlog, in a log entry that has only writes
 	visitsPerRemoval  = 8    // subjects that a step may pass over in place of one removal
 )
+
+// Weight implements replica.Config.Weight. A command fills its log entry unless it is known to be cheap, so that a new kind
+// cannot make an entry long by its number.
+func Weight(command []byte) int {
+	if len(command) == 0 {
+		return 0
+	}
+	kind := Kind(command[0])
+	if row := &kinds[kind]; row.messages != nil || row.imported != nil {
+		return 0
+	}
+	switch kind {
+	case KindDelete, KindConsumerState, KindScheduled, KindExpireNewest, KindLeaseGrant, KindLeaseRenewed, KindSessionBind,
+		KindLockAcquire, KindLockRelease:
+		return 0
+	case KindKeyPurge, KindLeaseRevoke, KindLeaseRevokeAs, KindConsumer, KindConsumerGone: // frequent, and seldom large
+		return 1
+	}
+	return replica.EntryWeight
+}
 
 // EncodeExpireSome returns the command that removes up to limit expired messages, at most ExpireMax. More may be due if
 // Result.Purged reaches the limit.

@@ -244,6 +244,9 @@ func (n *node) open() {
 	if n.logOnly {
 		cfg.Machine, cfg.LogOnly = nil, true
 	}
+	if n.w.seed%3 == 0 {
+		cfg.ApplyTime = 1 // One entry per turn leaves a backlog.
+	}
 	if n.w.pipelined {
 		cfg.PipelineDepth = 2 + int(n.w.seed%4)
 	}
