@@ -25,8 +25,12 @@ var LevelNames = []string{"ok", "warning", "critical"}
 type Problem struct {
 	Level    string `json:"level"`
 	Text     string `json:"text"`
+	Kind     string `json:"kind,omitempty"`
 	Severity int    `json:"-"` // Level as a number
 }
+
+// KindQuota marks a problem with a storage quota. It is no reason to delay a restart.
+const KindQuota = "quota"
 
 // Expectations are the operator's thresholds for a check.
 type Expectations struct {
@@ -41,7 +45,7 @@ const LagMax = 1000
 func (v *View) Problems(want Expectations) []Problem {
 	var all []Problem
 	add := func(level int, format string, args ...any) {
-		all = append(all, Problem{LevelNames[level], fmt.Sprintf(format, args...), level})
+		all = append(all, Problem{Level: LevelNames[level], Text: fmt.Sprintf(format, args...), Severity: level})
 	}
 	if s := v.isolatedFormerMember(); s != nil {
 		add(Critical, "server %s at %s was removed or replaced and cannot see the cluster; run this command against a member", s.Name, s.Address)
