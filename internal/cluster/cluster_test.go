@@ -58,6 +58,7 @@ func start(t *testing.T, o Options) *Cluster {
 		o.Hooks = deaf{}
 	}
 	o.Logger = logger(t)
+	o.ShardsPerAccount = 3 // The race detector runs on one CPU, which would mean one shard.
 	if o.Dir == "" {
 		o.Dir = "data"
 	}

@@ -30,7 +30,7 @@ func New(o Options) *Cluster {
 		o.WallClock = func() int64 { return time.Now().UnixNano() }
 	}
 	h := host.New(host.Options{
-		FS: o.FS, Dir: o.Dir, Name: o.Name, Route: o.Route, Logger: o.Logger,
+		FS: o.FS, Dir: o.Dir, Name: o.Name, Route: o.Route, Logger: o.Logger, ShardsPerAccount: o.ShardsPerAccount,
 		MessagesOnly: o.MessagesOnly, HoldFormat: o.HoldFormat, WallClock: o.WallClock, OnFatal: o.OnFatal,
 	})
 	p, reg := peers.New(h), newRegistry(h, cmp.Or(o.Tenants, tenant.NewRegistry(o.Logger)))

@@ -105,6 +105,9 @@ type Options struct {
 	// default.
 	LogKept uint64
 
+	// ShardsPerAccount is the number of goroutines that run one account's replicas; 0 derives it from the CPUs.
+	ShardsPerAccount int
+
 	balanceAfter    time.Duration // see balance; for tests
 	quorumLossAfter time.Duration // see quorumloss.go; 0: quorumLossAfter
 	repairEvery     time.Duration // see repairer.go; 0: repairEvery

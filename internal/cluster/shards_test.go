@@ -38,6 +38,19 @@ func TestBlockedAccountDelaysNoOther(t *testing.T) {
 	})
 }
 
+func TestShardsPerAccount(t *testing.T) {
+	runInBubble(t, "whatever the CPUs", func(t *testing.T) {
+		c := start(t, Options{Name: "solo"})
+		account, used := &host.AccountShards{Name: "A"}, map[*replica.Shard]bool{}
+		for group := range wal.GroupID(40) {
+			used[c.ShardOf(account, group, env{c})] = true
+		}
+		if len(used) != 3 {
+			t.Errorf("%d shards, want 3", len(used))
+		}
+	})
+}
+
 func TestShardsAreBounded(t *testing.T) {
 	runInBubble(t, "many accounts", func(t *testing.T) {
 		c := start(t, Options{FS: vfs.NewMem(), Name: "solo"})

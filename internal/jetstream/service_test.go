@@ -60,7 +60,7 @@ func (s *server) open() {
 	if s.prepare != nil {
 		s.prepare(s.service)
 	}
-	s.cluster = cluster.New(cluster.Options{FS: s.fs, Dir: "data", Name: "S1", Hooks: s.service, Tenants: s.service.Tenants(), Logger: s.service.log, Allowance: s.opts.Allowance})
+	s.cluster = cluster.New(cluster.Options{FS: s.fs, Dir: "data", Name: "S1", Hooks: s.service, Tenants: s.service.Tenants(), Logger: s.service.log, Allowance: s.opts.Allowance, ShardsPerAccount: 3})
 	if err := s.cluster.Start(); err != nil {
 		s.t.Fatal(err)
 	}

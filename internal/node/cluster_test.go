@@ -101,7 +101,7 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	ended := make(chan error, 1)
 	o := Options{
 		Flags: flags, Config: cfg, Check: c.checker, Log: Log{Logger: slog.New(slog.NewTextHandler(c, nil)).With("on", i)},
-		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.partition.dialFrom(c.wires, i), LogKept: c.logKept},
+		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.partition.dialFrom(c.wires, i), LogKept: c.logKept, ShardsPerAccount: 3},
 	}
 	if c.adjust != nil {
 		c.adjust(i, &o.World)

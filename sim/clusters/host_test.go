@@ -27,6 +27,7 @@ type host struct {
 	clock    clock
 	restarts bool   // the server restarts itself where it would ask the simulator to
 	intruder bool   // it claims the name of another host, see intrude
+	shards   int    // per account
 	logKept  uint64 // log entries for servers that are late
 	room     int64  // on the disk; 0: there is always more
 
@@ -67,6 +68,7 @@ type parts struct {
 
 func (w *world) newHost(i int, routes []string) *host {
 	h := &host{w: w, name: fmt.Sprint("n", i), address: hostAddress(i), disk: simfs.New(w.draw(), simfs.Strict), turn: make(chan struct{}, 1)}
+	h.shards = 1 + i%3
 	if few := w.draw() % 3; few > 0 { // On a small disk the log has small segments, which come and go.
 		h.logKept, h.room = []uint64{0, 10, 100}[few], 32<<20
 	}
@@ -128,7 +130,7 @@ func (h *host) begin() {
 	h.mu.Unlock()
 	o := node.Options{
 		Flags: h.flags, Config: h.config, Log: node.Log{Logger: slog.New(slog.NewTextHandler(&prefixed{l}, &slog.HandlerOptions{Level: h.w.level}))},
-		World: node.World{FS: h.disk, WallClock: h.clock.now, LeaseClock: h.leaseClock(), ListenOn: l.port.Listen, Dial: h.w.names.resolving(l.port.Dial), Opened: l.opened, Supervised: !h.restarts, LogKept: h.logKept},
+		World: node.World{FS: h.disk, WallClock: h.clock.now, LeaseClock: h.leaseClock(), ListenOn: l.port.Listen, Dial: h.w.names.resolving(l.port.Dial), Opened: l.opened, Supervised: !h.restarts, LogKept: h.logKept, ShardsPerAccount: h.shards},
 	}
 	go func() {
 		err := node.Run(ctx, o)

@@ -114,7 +114,8 @@ func (s *server) start() {
 		logger = slog.New(slog.NewTextHandler(s.w.t.Output(), nil)).With("on", s.name)
 	}
 	o := node.Options{Flags: s.flags, Config: s.config, Log: node.Log{Logger: logger}, World: node.World{
-		FS: s.disk, ListenOn: p.port.Listen, Dial: p.port.Dial,
+		ShardsPerAccount: 2,
+		FS:               s.disk, ListenOn: p.port.Listen, Dial: p.port.Dial,
 		Opened: func(b *broker.Broker, _ *cluster.Cluster) { p.account.Store(b.Account(broker.GlobalAccount)) },
 	}}
 	s.w.running.Go(func() {

@@ -22,6 +22,8 @@ type Options struct {
 	HoldFormat   bool
 	WallClock    func() int64
 	OnFatal      func(error)
+
+	ShardsPerAccount int
 }
 
 // Route configures the connections to the other servers of the cluster.

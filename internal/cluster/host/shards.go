@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"fmt"
 	"hash/fnv"
 	"runtime"
@@ -43,9 +44,11 @@ type AccountShards struct {
 	borrowed bool             // they were started for another account
 }
 
-// shardsPerAccount leaves one CPU for client connections. It is capped at 16, because more shards would only wait for
-// the shared write-ahead log.
-func shardsPerAccount() int { return min(max(runtime.GOMAXPROCS(0)-1, 1), 16) }
+// shardsPerAccount by default leaves one CPU for client connections. That is capped at 16, because more shards would only
+// wait for the shared write-ahead log.
+func (h *Host) shardsPerAccount() int {
+	return cmp.Or(h.Options.ShardsPerAccount, min(max(runtime.GOMAXPROCS(0)-1, 1), 16))
+}
 
 func (ss *Shards) list() []*replica.Shard {
 	if all := ss.all.Load(); all != nil {
@@ -61,7 +64,7 @@ func (h *Host) ShardOf(a *AccountShards, group wal.GroupID, e replica.Env) *repl
 	defer ss.mu.Unlock()
 	if ss.bulk == nil {
 		began := time.Now()
-		ss.bulk = replica.NewBulkLimiter(shardsPerAccount(),
+		ss.bulk = replica.NewBulkLimiter(h.shardsPerAccount(),
 			func() time.Duration { return time.Since(began) },
 			func() time.Duration { return h.Log.Stats().LargeTime })
 		ss.queues, ss.first = make(map[*replica.Shard]*replica.BulkQueue), a.Name
@@ -71,7 +74,7 @@ func (h *Host) ShardOf(a *AccountShards, group wal.GroupID, e replica.Env) *repl
 	case n > 0:
 		a.slots, ss.idle = ss.idle[n-1], ss.idle[:n-1]
 	default:
-		a.slots = make([]*replica.Shard, shardsPerAccount())
+		a.slots = make([]*replica.Shard, h.shardsPerAccount())
 	}
 	slots := a.slots
 	slot, all := slotOf(group, len(slots)), ss.list()
