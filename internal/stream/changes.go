@@ -70,9 +70,11 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	if n := len(rec.staged); n > 0 && rec.staged[n-1].removal.Subject == m.Subject {
 		// m is the delete marker for a revision that has just expired. Link the marker to that revision, not to an
 		// older one that is still stored, so that the key's list of changes has no gap.
-		if last := &rec.staged[n-1].removal; last.Retained && last.Detached {
+		last := &rec.staged[n-1].removal
+		if last.Retained && last.Detached {
 			last.Detached, prev = false, last.Seq
 		}
+		last.Expired = false
 	}
 	if n := len(rec.removals); n > 0 && kind != changelog.Value && p.rollup == rollupSubject {
 		if last := &rec.removals[n-1]; last.Subject == m.Subject && !last.Purged {
@@ -121,7 +123,7 @@ func (rec *recorder) remove(r storage.Reader, seq uint64, subj string) {
 	left, ok := r.Subject(subj)
 	rec.staged = append(rec.staged, stagedChange{removal: changelog.Removal{
 		Seq: seq, Subject: subj, Oldest: !ok || left.First > seq, Only: !ok, Newest: rec.newest,
-		Retained: rec.retainer.keeps(seq), Detached: ok && left.Last < seq,
+		Retained: rec.retainer.keeps(seq), Expired: rec.retainer.keepsExpired(seq), Detached: ok && left.Last < seq,
 	}})
 }
 
@@ -163,7 +165,7 @@ func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 		log.AppendRemovals(rec.entry, r.State().LastSeq, rec.removals)
 	}
 	withdrawn := func(w changelog.Withdrawal) {
-		events = append(events, Event{Seq: w.Seq, Subject: w.Subject, Withdrawn: true, PurgedBy: w.PurgedBy})
+		events = append(events, Event{Seq: w.Seq, Subject: w.Subject, Withdrawn: true, PurgedBy: w.PurgedBy, Expiry: w.Expiry})
 	}
 	for i := range rec.staged {
 		switch c := &rec.staged[i]; {

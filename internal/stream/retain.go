@@ -42,6 +42,7 @@ type retainer struct {
 	erasing string // filter of the explicit purge in progress, or ""
 	compact bool   // the purge in progress removes a deleted key, and erases nothing
 	kept    uint64 // the last removed revision, if the archive has its value
+	expired bool   // that revision was removed at the end of its TTL
 }
 
 // setRetention wraps a's transaction so that removed messages are recorded in the archive whose window is w. It does nothing
@@ -196,7 +197,8 @@ func (t *retainer) record(m *storage.Message, flags changelog.Flags, lastSeq uin
 	if m.Subject != t.storing && !t.compact {
 		rec.Flags |= changelog.Withdrawn
 	}
-	if t.kept = m.Seq; rec.Is(changelog.Erased) {
+	t.kept, t.expired = m.Seq, rec.Is(changelog.Expired)
+	if rec.Is(changelog.Erased) {
 		t.kept = 0
 	}
 	// The last argument reports that the message was replaced by its key's very next revision. That is certain if the
@@ -206,6 +208,9 @@ func (t *retainer) record(m *storage.Message, flags changelog.Flags, lastSeq uin
 
 // keeps reports whether the archive has the value of the message that was just removed.
 func (t *retainer) keeps(seq uint64) bool { return t != nil && t.kept == seq }
+
+// keepsExpired is like keeps, for a message that has expired.
+func (t *retainer) keepsExpired(seq uint64) bool { return t.keeps(seq) && t.expired }
 
 // finish trims the window at the end of a log entry, and returns it.
 func (t *retainer) finish() (*changelog.Window, error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
@@ -86,7 +87,7 @@ func (c *Consumer) notify(r storage.Reader, events []stream.Event) (wake bool) {
 			wake = c.machine.Removed(r, e.Seq, e.Subject) || wake
 			wake = e.Entry != 0 && c.machine.KeyRemoved(e.Entry, e.Visible) || wake
 		case e.Withdrawn:
-			c.machine.Withdrawn(e.Seq, e.PurgedBy)
+			c.machine.Withdrawn(changelog.Withdrawal{Seq: e.Seq, PurgedBy: e.PurgedBy, Expiry: e.Expiry})
 		default:
 			wake = c.machine.Stored(e.Seq) || wake
 		}

@@ -30,7 +30,7 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		}
 		from := max(w.Start.Seq, w.Start.Snap+1, spec.Delivered.Stream+1)
 		if log != nil && consumer.IsWatcher(&w.Config) {
-			spec.FeedStart = consumer.PlanResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
+			spec.FeedStart = s.planResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
 		}
 		// Force the client to create a new consumer (see sequenceJump) in three cases:
 		//   - The stream has lost what the client has seen, as a memory stream does; see CheckHistory.

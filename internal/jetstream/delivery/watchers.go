@@ -130,7 +130,8 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 	if from = max(from, config.FirstSeq); feed {
 		from = max(from, min(cfg.FeedSince(), r.State().LastSeq)+1)
 	}
-	if spec.FeedStart = consumer.PlanResume(r, log, cfg, from); copies {
+	spec.FeedStart = s.planResume(r, log, cfg, from)
+	if copies {
 		spec.FeedStart.Salvage(r)
 	}
 	spec.Start.Seq = min(spec.Start.Seq, max(from, spec.FeedStart.From))
@@ -140,6 +141,14 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 			gap.From, gap.Through+1, api.MetadataResume, api.ResumeStrict))
 	}
 	return spec, refused
+}
+
+// planResume is consumer.PlanResume for this bucket. An ordinary watcher never learns of an expiry without a marker, so it
+// does not receive such keys. Strict resumes, the feed and backups need every revision.
+func (s *Set) planResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) consumer.FeedStart {
+	start := consumer.PlanResume(r, log, cfg, from)
+	start.OmitExpired = !s.group.Config().StrictResume() && cfg.FeedMode() == "" && !cfg.WantsRemovals()
+	return start
 }
 
 // reportSkip records that a watcher misses changes that are no longer stored. It counts the gap and publishes an

@@ -37,6 +37,9 @@ type Archive struct {
 	masks   []erasure // applied to every record that is read
 	unsaved batch     // the end of the queue, during a change
 	scratch batch
+
+	omitBefore uint64            // see Select
+	expired    map[string]uint64 // caches expiredFrom
 }
 
 // Window is the summary of an archive.

@@ -23,8 +23,8 @@ const (
 	countMax = 1 << 16 // retained revisions that Count counts exactly
 )
 
-// finder is one search for the revisions that a watcher receives. They include expired values, so that a resumed
-// watcher gets the same changes as one that stayed connected.
+// finder is one search for the revisions that a watcher receives. They include expired values, unless
+// Archive.Select omits those.
 type finder struct {
 	a       *Archive
 	filters []string
@@ -54,7 +54,7 @@ func (f *finder) run() {
 func (f *finder) scan(end uint64) {
 	set := subject.NewSet(f.filters)
 	f.a.records(f.next, func(rec *Record) bool {
-		if rec.Seq < end && !rec.Is(Erased) && (len(f.filters) == 0 || set.Match(rec.Subject)) {
+		if rec.Seq < end && (len(f.filters) == 0 || set.Match(rec.Subject)) && !f.a.omits(rec) {
 			if f.found, f.bytes = append(f.found, rec.Seq), f.bytes+rec.bytes(); f.satisfied() {
 				end = rec.Seq + 1
 			}
@@ -99,7 +99,7 @@ func (f *finder) byKey(budget int64) bool {
 	}
 	slices.Sort(keys)
 	for keys = slices.Compact(keys); len(keys) > 0 && budget >= 0; keys = keys[1:] {
-		f.a.history(keys[0], math.MaxUint64, func(rec *Record) bool { return rec.Seq >= f.next && (rec.Is(Erased) || add(rec.Seq)) })
+		f.a.history(keys[0], math.MaxUint64, func(rec *Record) bool { return rec.Seq >= f.next && (f.a.omits(rec) || add(rec.Seq)) })
 		if f.stored {
 			f.a.r.SubjectSeqs(keys[0], f.next, add)
 		}

@@ -9,11 +9,11 @@ import (
 // Freeze returns a read-only view of the log as it is now, which can be read without the stream's lock. The caller
 // holds that lock. The view keeps evicted chunks in memory, so it must be short-lived.
 //
-// The view shares its entries with the log. Only entry.withdrawn and entry.purgedBy change under its readers, and their
+// The view shares its entries with the log. Only their atomic fields change under its readers, and those
 // values show whether they were set after the view was taken.
 func (l *Log) Freeze() *Log {
 	v := &Log{budget: l.budget, live: l, last: l.last, hole: l.hole, gapFrom: l.gapFrom, cut: l.cut, withdrawals: l.withdrawals}
-	v.removals = l.removals
+	v.removals, v.expiries = l.removals, l.expiries
 	v.orphanChanges.Store(l.orphanChanges.Load()) // Before the chunks, because an eviction drops their orphans last.
 	chunks := slices.Clone(*l.chunks.Load())
 	if n := len(chunks); n > 0 {
@@ -45,6 +45,9 @@ func (l *Log) readable(s *Selector, e *entry) bool {
 	if n := e.withdrawn.Load(); n != 0 && int32(n-l.withdrawals) <= 0 {
 		return false
 	}
+	if s.omits(e.seq, e.expiry.Load()) {
+		return false
+	}
 	purgedBy := e.purgedBy.Load()
-	return e.marker || purgedBy > l.last || s.SawPurged(purgedBy)
+	return e.marker || purgedBy > l.last || s.sawPurged(purgedBy)
 }

@@ -54,6 +54,7 @@ type Log struct {
 	gapFrom     uint64 // first revision that the latest Reset passed over
 	cut         uint64 // the window starts no earlier; see Remove
 	withdrawals uint32 // counts the withdrawn entries
+	expiries    uint32 // counts the keys that expired without a marker; see markExpired
 
 	archived int64 // see SetArchived
 	removals recentRemovals
@@ -95,6 +96,7 @@ type entry struct {
 	offset, subjectLen, headerLen, dataLen uint32
 
 	withdrawn atomic.Uint32 // Log.withdrawals after its withdrawal, or 0
+	expiry    atomic.Uint32 // Log.expiries after its key expired without a marker, or 0
 	marker    bool
 	swept     bool // no value is readable at or before it in its chain
 }
@@ -105,7 +107,8 @@ const entryBytes = int(unsafe.Sizeof(entry{}))
 type Withdrawal struct {
 	Seq      uint64
 	Subject  string
-	PurgedBy uint64 // see Selector.SawPurged
+	PurgedBy uint64 // see Selector.sawPurged
+	Expiry   uint32 // see Selector.omits
 }
 
 // Append records a stored message. prev is the revision that was the subject's newest in the storage engine before this
@@ -168,6 +171,7 @@ type Removal struct {
 	Newest uint64
 
 	Retained bool // the retention window has the value, so nothing is withdrawn
+	Expired  bool // it is Retained, its TTL has ended, and no marker reports that
 	Detached bool // it was the key's newest revision and an older one remains, so the key's chain no longer has it
 }
 
@@ -190,6 +194,9 @@ func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 		markers = l.sweep(r.Seq, r.Subject, report)
 	default:
 		l.withdraw(e, r.Subject, report) // The older revision in the engine is current again, so a marker goes too.
+	}
+	if r.Only && r.Expired {
+		l.markExpired(e)
 	}
 	if r.Only && markers {
 		l.budget.addOrphan(l, c, strings.Clone(r.Subject), r.Seq)
@@ -227,7 +234,7 @@ func (l *Log) withdraw(e *entry, subj string, report func(Withdrawal)) {
 	}
 	l.withdrawals = max(l.withdrawals+1, 1)
 	e.withdrawn.Store(l.withdrawals)
-	w := Withdrawal{Seq: e.seq, Subject: subj}
+	w := Withdrawal{Seq: e.seq, Subject: subj, Expiry: e.expiry.Load()}
 	if !e.marker {
 		w.PurgedBy = e.purgedBy.Load()
 	}

@@ -12,12 +12,21 @@ import (
 type Selector struct {
 	Filters []string // empty: every subject
 	Since   uint64   // first revision stored after the watcher was created
+
+	// See OmitExpired.
+	omitBefore uint64
+	expiries   uint32
 }
 
-// SawPurged reports whether the watcher may still receive a purged value. purgedBy is the revision of the purge marker,
+// Selected reports whether a change that matches the filters was readable until its withdrawal.
+func (s *Selector) Selected(w Withdrawal) bool {
+	return s.sawPurged(w.PurgedBy) && !s.omits(w.Seq, w.Expiry)
+}
+
+// sawPurged reports whether the watcher may still receive a purged value. purgedBy is the revision of the purge marker,
 // or 0 if the value was not purged. Only a watcher created before the purge may receive the value, and it receives the
 // marker afterwards.
-func (s *Selector) SawPurged(purgedBy uint64) bool { return purgedBy == 0 || purgedBy >= s.Since }
+func (s *Selector) sawPurged(purgedBy uint64) bool { return purgedBy == 0 || purgedBy >= s.Since }
 
 // Last returns the bucket's last revision that the log knows of.
 func (l *Log) Last() uint64 { return l.last }

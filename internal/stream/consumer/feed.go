@@ -53,6 +53,9 @@ func (s *source) follow(r storage.Reader, w *FeedStart, start Cursor) {
 	end := r.State().LastSeq + 1
 	f := &feed{log: w.Log, selector: changelog.Selector{Filters: s.cursor.filters, Since: end}, catchingUp: w.From != 0, holesFrom: end,
 		salvageFrom: w.salvageFrom}
+	if w.OmitExpired {
+		f.selector.OmitExpired(w.Log.At(r))
+	}
 	if w.From != 0 {
 		end = min(end, w.From)
 	}
@@ -99,9 +102,9 @@ func (f *feed) stored(seq uint64) {
 }
 
 // Withdrawn notifies the consumer that a change matching its filters was removed from the change log, so that it can
-// correct its pending count. purgedBy is the revision of the purge marker that removed the change, or 0.
-func (c *Consumer) Withdrawn(seq, purgedBy uint64) {
-	if f := c.source.feed; f != nil && seq >= f.next && f.pending > 0 && f.selector.SawPurged(purgedBy) {
+// correct its pending count.
+func (c *Consumer) Withdrawn(w changelog.Withdrawal) {
+	if f := c.source.feed; f != nil && w.Seq >= f.next && f.pending > 0 && f.selector.Selected(w) {
 		if f.pending--; f.archived {
 			f.pending = max(f.pending, 1) // The archive's count may not have included it.
 		}
@@ -159,7 +162,11 @@ func (f *feed) countHole(log *changelog.Log) {
 // openArchive is changelog.OpenArchive for reading from f.next.
 func (f *feed) openArchive(r storage.Reader) *changelog.Archive {
 	a := changelog.OpenArchive(r)
-	if a == nil || f.salvageFrom == 0 {
+	if a == nil {
+		return nil
+	}
+	a.Select(&f.selector)
+	if f.salvageFrom == 0 {
 		return a
 	}
 	if from, end := max(f.next, f.salvageFrom), min(a.Resume, f.log.At(r).Floor()); from < end {
@@ -297,6 +304,7 @@ type FeedStart struct {
 	Skipped Gap            // of a resume: the range that may be incomplete
 	hole    bool           // Skipped is a range that this mirror has never received
 
+	OmitExpired bool   // see changelog.Selector.OmitExpired
 	salvageFrom uint64 // see feed
 }
 
