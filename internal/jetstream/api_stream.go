@@ -154,9 +154,19 @@ func (c streamCall) info() {
 	if c.via == nil && c.head == nil {
 		c.head = c.by.GettableHeader(&c.request)
 	}
-	if cs := c.find(c.name()); cs != nil {
-		c.informed(cs, &req)
+	cs := c.find(c.name())
+	if cs == nil {
+		return
 	}
+	if h := c.svc.of(cs); h != nil && (h.ready.Load() || c.svc.remote != nil) {
+		c.informed(cs, &req)
+		return
+	}
+	// The stream is being created. Clients open a bucket with this request, so it must serve them before the reply.
+	c.findCurrent(cs.Account(), cs.Name(), func(cs *cluster.Stream) {
+		c.subscribe(cs)
+		c.informed(cs, &req)
+	})
 }
 
 // settled is info for a server that has just had a configuration decided, and has no

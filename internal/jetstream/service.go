@@ -151,7 +151,7 @@ type hosted struct {
 
 	renewals renewalQueue // used on every server, not only on the leader
 
-	ready atomic.Bool // the parts have a configuration
+	ready atomic.Bool // the parts have a configuration, and have subscribed
 	led   atomic.Bool // when LeaderChanged was called last
 	mu    struct {
 		sync.Mutex // held while the parts are updated or stopped
@@ -174,24 +174,27 @@ func (s *Service) of(cs *cluster.Stream) *hosted {
 	return s.hosted[cs]
 }
 
-// updated passes a configuration to the parts. On a single server a stream that was created but does not
-// have its first one yet would refuse every publish, so nobody shall find it before. In a cluster the
-// leader may have it already, and so do clients: they shall find the stream on all servers. What they
-// publish goes to the leader, and gets wait until the replica here is as far.
+// updated passes the configuration to the parts. A standalone server waits until the stream has applied its first one,
+// because it would refuse every publish until then. In a cluster, the leader may have applied it already, so every server
+// must accept requests: it forwards puts, and gets wait for the local replica.
 func (h *hosted) updated() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.mu.stopped {
 		return
 	}
-	if m := h.stream.Machine(); m != nil && m.ConfigRevision() == 0 {
-		if h.svc.remote == nil {
-			return
-		}
-	} else if !h.ready.Swap(true) && h.svc.remote != nil {
-		defer h.svc.remote.Kick()
+	m := h.stream.Machine()
+	configured := m == nil || m.ConfigRevision() > 0
+	if !configured && h.svc.remote == nil {
+		return
 	}
 	h.notify(part.Updated)
+	if configured && !h.ready.Load() {
+		h.ready.Store(true)
+		if h.svc.remote != nil {
+			h.svc.remote.Kick()
+		}
+	}
 }
 
 func (h *hosted) stop() {
