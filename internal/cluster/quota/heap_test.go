@@ -2,6 +2,7 @@ package quota
 
 import (
 	"log/slog"
+	"strings"
 	"testing"
 )
 
@@ -45,6 +46,19 @@ func TestMemoryStreamsStayBelowTheProcessLimit(t *testing.T) {
 		}
 		if admitted != step.want {
 			t.Errorf("%s: admitted %d bytes, want %d", step.name, admitted, step.want)
+		}
+	}
+}
+
+// The official Helm chart sets max_memory_store: 0.
+func TestUnusedStorageHasNotReachedItsLimit(t *testing.T) {
+	var s memoryStores
+	var log strings.Builder
+	l := NewLedger(Options{Stores: &s, Limits: func() (int64, int64) { return 0, 0 }, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	for _, s.held = range []int64{0, 1} {
+		l.CountHeld()
+		if strings.Contains(log.String(), "Storage limit reached") != (s.held > 0) {
+			t.Errorf("with %d bytes stored, the log is %q", s.held, &log)
 		}
 	}
 }

@@ -139,7 +139,8 @@ func (l *Ledger) CountHeld() {
 		held = l.opts.Stores.Held()
 		report(held)
 	})
-	reached := limits.Memory >= 0 && held.Memory >= limits.Memory || limits.File >= 0 && held.File >= limits.File
+	// A limit of 0 turns a kind of storage off, which is no problem while nothing uses it.
+	reached := limits.Memory >= 0 && held.Memory >= max(limits.Memory, 1) || limits.File >= 0 && held.File >= max(limits.File, 1)
 	switch was := l.reached.Swap(reached); {
 	case reached && !was:
 		l.opts.Logger.Warn("Storage limit reached; refusing writes until data is deleted or the limit is raised",
