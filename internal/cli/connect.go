@@ -165,12 +165,15 @@ func (s *Session) awaitsServers(err error) bool {
 
 func connectError(err error, target string, asked bool) error {
 	e := &Error{Code: ExitUnavailable, Err: fmt.Errorf("cannot connect to %s: %w", config.RedactURL(target), err)}
+	var network *net.OpError
 	switch {
 	case natskv.Denied(err):
 		e.Code = ExitAuth
 		e.Hints = []string{"authenticate with --user and --password, --token, --creds, --nkey or --context"}
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		e.Hints = []string{"trust the server's certificate authority: --tlsca FILE", "or connect to a host name that its certificate lists"}
+	case errors.As(err, &network) && network.Op == "read" && network.Timeout():
+		e.Hints = []string{"the server sent no greeting: check that this is its client port (4222 by default), not the HTTP monitoring port"}
 	case asked:
 		e.Hints = []string{"check that the server is running and that this is its address",
 			"or start a local server: cleat server"}

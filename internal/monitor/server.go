@@ -144,9 +144,7 @@ func (m *Monitor) Offer(path, title string, h http.Handler) {
 }
 
 // Serve answers on the listener until Close. It returns immediately.
-func (m *Monitor) Serve(l net.Listener) {
-	m.serve(l, func(l net.Listener) net.Listener { return wrongPortListener{l, greetingGrace} })
-}
+func (m *Monitor) Serve(l net.Listener) { m.serve(l, nil) }
 
 // ServeTLS is Serve for HTTPS. secure adds TLS to the listener.
 func (m *Monitor) ServeTLS(l net.Listener, secure func(net.Listener) net.Listener) {
