@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"math"
 	"strconv"
 	"strings"
@@ -13,6 +12,8 @@ const (
 	MetadataRetain = "cleat.retain"
 	// MetadataRetainBytes limits the total size of the retained revisions. The retention window shrinks to fit it.
 	MetadataRetainBytes = "cleat.retain_bytes"
+	// MetadataRetainBytesDefault repeats MetadataRetainBytes if a server chose that bound, and may therefore raise it.
+	MetadataRetainBytesDefault = "cleat.retain_bytes_default"
 
 	// retainBytesDefault is the default size limit of the retention window, except on rocksdb. Replicas must agree on
 	// it, so it cannot change without a new cluster format.
@@ -55,15 +56,9 @@ func (c *StreamConfig) RetainBytes() uint64 {
 	return retainBytesDefault
 }
 
-// MemoryRetainBytes returns the default size bound of a new memory bucket's window: the bucket's own size limit, but at
-// most a share of the memory that its server and account have for buckets. memory is 0 if that is unknown.
-func (c *StreamConfig) MemoryRetainBytes(memory int64) int64 {
-	const share, unknownMemory = 32, 2 << 30
-	bound := min(cmp.Or(memory, unknownMemory)/share, retainBytesDefault)
-	if c.MaxBytes > 0 {
-		bound = min(bound, c.MaxBytes)
-	}
-	return max(bound, 1)
+// RetainBytesChosen reports whether the size bound of the retention window is the one that a server chose. c may be nil.
+func (c *StreamConfig) RetainBytesChosen() bool {
+	return c != nil && c.Metadata[MetadataRetainBytes] != "" && c.Metadata[MetadataRetainBytes] == c.Metadata[MetadataRetainBytesDefault]
 }
 
 func (c *StreamConfig) checkRetain(bool) *Error {

@@ -101,6 +101,18 @@ func (c *StreamConfig) DefaultRequired(settings map[string]string) {
 	}
 }
 
+// DropIncompatible removes a setting, and those that depend on it, if the configuration's other fields rule it out.
+func (c *StreamConfig) DropIncompatible(key string) {
+	with, without := *c, *c
+	with.Metadata, without.Metadata = map[string]string{key: c.Metadata[key]}, nil
+	if _, err := with.Normalize(false); err == nil || refines[key] != "" {
+		return
+	}
+	if _, err := without.Normalize(false); err == nil {
+		maps.DeleteFunc(c.Metadata, func(k, _ string) bool { return k == key || refines[k] == key })
+	}
+}
+
 func (c *StreamConfig) inheritSettings(from map[string]string, selected func(key string) bool) {
 	all := make(map[string]string)
 	for key, value := range from { // order: a copy

@@ -23,8 +23,15 @@ func (c streamCall) resolveConfig(req *api.StreamConfigRequest, old *api.StreamC
 		req.Inherit(old, named)
 	}
 	var defaults map[string]string
-	if bucket, ok := kv.BucketName(c.name()); ok && old == nil && !update && c.svc.opts.Defaults.Bucket != nil {
+	if bucket, ok := kv.BucketName(c.name()); ok && c.svc.opts.Defaults.Bucket != nil {
 		defaults = c.svc.opts.Defaults.Bucket(bucket)
+	}
+	dropIncompatibleDefaults(&req.StreamConfig, old, defaults, update)
+	if old != nil || update {
+		defaults = nil
+	}
+	if req.RetainBytesChosen() && req.Metadata[api.MetadataRetain] == "" { // The client may not know of the bound.
+		delete(req.Metadata, api.MetadataRetainBytes)
 	}
 	req.DefaultRequired(defaults) // The request is invalid without them, so they cannot wait for applyBucketDefaults.
 	cfg, err := c.checkConfig(req)
@@ -33,9 +40,7 @@ func (c streamCall) resolveConfig(req *api.StreamConfigRequest, old *api.StreamC
 	}
 	c.applyBucketDefaults(&cfg, defaults)
 	c.complete(&cfg, old)
-	if cfg.Storage == api.MemoryStorage && cfg.Retain() > 0 && req.Metadata[api.MetadataRetain] == "" {
-		c.boundDefaultWindow(&cfg)
-	}
+	c.boundDefaultWindow(&cfg, old, req.Metadata[api.MetadataRetain] == "")
 	cfg.DropEmptySettings(old)
 	return cfg, nil
 }
@@ -180,7 +185,7 @@ func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig, settings map[stri
 		}
 		next, err := next.Normalize(false)
 		switch f := meta.FormatOf(&next); {
-		case err != nil:
+		case err != nil, next.DenyPurge != cfg.DenyPurge: // A marker TTL turns deny_purge off.
 		case f > 0 && !c.svc.cluster.Understands(f):
 			c.svc.log.Warn("Skipped a bucket default because not all servers support it; upgrade all servers, and finalize the upgrade if it is held",
 				"account", c.account.broker.Name(), "stream", cfg.Name, "setting", key)
@@ -190,16 +195,19 @@ func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig, settings map[stri
 	}
 }
 
-// boundDefaultWindow limits the window that the defaults have given a new memory bucket, unless it has a limit. The limit
-// is stored, because it depends on this server and all replicas must agree on it.
-func (c streamCall) boundDefaultWindow(cfg *api.StreamConfig) {
-	memory, limits := c.svc.opts.Defaults.Memory, c.streamLimits(cfg).Reserve
-	for _, limit := range []int64{limits.Server, limits.Account / int64(max(cfg.Replicas, 1))} {
-		if limit > 0 && (memory == 0 || limit < memory) {
-			memory = limit
+// dropIncompatibleDefaults removes the defaults that a request carries along but rules out. Programs copy the configuration
+// of one bucket to create another, such as its mirror, or edit the one that they have just created. A setting that the
+// request itself asks for stays, and is refused.
+func dropIncompatibleDefaults(req, old *api.StreamConfig, defaults map[string]string, update bool) {
+	for key, value := range defaults { // order: each is independent
+		carried := req.EchoesServer()
+		if update { // The other settings protect data, so an existing bucket keeps them.
+			carried = key == api.MetadataCompactAfter && old != nil && old.Metadata[key] == value
+		}
+		if carried && req.Metadata[key] == value {
+			req.DropIncompatible(key)
 		}
 	}
-	cfg.DefaultSettings(map[string]string{api.MetadataRetainBytes: fmt.Sprint(cfg.MemoryRetainBytes(memory))})
 }
 
 // followDirect sets a mirror's MirrorDirect to its origin's AllowDirect. It returns false if it changed the

@@ -205,7 +205,7 @@ func testDefaults(t *testing.T, js, team jetstream.JetStream) {
 	ctx := t.Context()
 	cache := jetstream.KeyValueConfig{Bucket: "cache", Storage: jetstream.MemoryStorage, MaxBytes: 1 << 20}
 	kv := must(js.CreateKeyValue(ctx, cache))
-	if got := must(kv.Status(ctx)).Metadata()[api.MetadataRetainBytes]; got != "1048576" {
+	if got := must(kv.Status(ctx)).Metadata()[api.MetadataRetainBytes]; got != "4194304" {
 		t.Errorf("the window of a memory bucket is limited to %q", got)
 	}
 	count := func(bucket string) error {
