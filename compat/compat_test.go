@@ -30,6 +30,9 @@ import (
 // run at the same time.
 var fleet []*process.Server
 
+// initDefaults gives the fleet the bucket defaults of "cleat init".
+var initDefaults = os.Getenv("CLEAT_COMPAT_DEFAULTS") == "init"
+
 var turn atomic.Int64
 
 // shared is the server for the next client; those of a cluster take turns.
@@ -85,11 +88,17 @@ func openFleet(dir string) error {
 	if err != nil || n < 1 {
 		return fmt.Errorf("CLEAT_COMPAT_SERVERS: %q is no number of servers", os.Getenv("CLEAT_COMPAT_SERVERS"))
 	}
+	var defaults string
+	if initDefaults {
+		if defaults, err = process.BucketDefaults(dir); err != nil {
+			return err
+		}
+	}
 	if n > 1 {
-		fleet, err = process.OpenCluster(dir, n, "", nil)
+		fleet, err = process.OpenCluster(dir, n, defaults, nil)
 		return err
 	}
-	s, err := process.Open(dir, "")
+	s, err := process.Open(dir, defaults)
 	if err == nil {
 		fleet = append(fleet, s)
 	}
@@ -98,7 +107,7 @@ func openFleet(dir string) error {
 
 // ownServers matches the tests that do not use the fleet, and so do the same whatever its size.
 const ownServers = `Cluster|Callout|Durable|^Test(Security|Documented|Trace|Leaf|Copies|Mirror|Updated)|` +
-	`^Test(OnThreeServers|Example|ParseTAP|Tool|RequestsAsReference|Audit|Metrics|Resolver|EveryRequestIsAnswered|` +
+	`^Test(OnThreeServers|WithInitDefaults|Example|ParseTAP|Tool|RequestsAsReference|Audit|Metrics|Resolver|EveryRequestIsAnswered|` +
 	`AttemptsAtWhatIsNotAllowed|StalledWatcherIsNoObstacle|WatchersGoOnAfterRestart|PromiseWatchersGoOnSoon|` +
 	`PromiseUpdatesOnlyAfterRestart|PromiseAccountNames)$`
 
@@ -109,8 +118,23 @@ func TestOnThreeServers(t *testing.T) {
 	if len(fleet) > 1 {
 		return // They are on a cluster.
 	}
+	rerunOnFleet(t, "CLEAT_COMPAT_SERVERS=3")
+}
+
+// TestWithInitDefaults runs the same tests under the bucket defaults of "cleat init". A test may consult initDefaults only
+// for a difference that docs/configuration.md lists.
+func TestWithInitDefaults(t *testing.T) {
+	command, err := process.Command()
+	must(t, err)
+	if !initDefaults && filepath.Base(command[0]) == "cleat" {
+		rerunOnFleet(t, "CLEAT_COMPAT_DEFAULTS=init")
+	}
+}
+
+// rerunOnFleet runs the tests that use the fleet in another process, with one more environment variable.
+func rerunOnFleet(t *testing.T, variable string) {
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.timeout", "10m", "-test.skip", ownServers, fmt.Sprint("-test.short=", testing.Short()))
-	cmd.Env = append(os.Environ(), "CLEAT_COMPAT_SERVERS=3")
+	cmd.Env = append(os.Environ(), variable)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

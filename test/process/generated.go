@@ -145,3 +145,13 @@ func (c *Cluster) hasFormat(s *Server) error {
 	}
 	return nil
 }
+
+// BucketDefaults returns a kv block with the bucket defaults of "cleat init", which it runs in dir.
+func BucketDefaults(dir string) (string, error) {
+	block, err := (&Cluster{Dir: dir}).generateDefaults()
+	rules := regexp.MustCompile(`(?s)buckets: \[.*?\]`).FindString(block)
+	if err == nil && rules == "" {
+		err = errors.New("process: cleat init wrote no bucket defaults")
+	}
+	return "kv { " + rules + " }\n", err
+}
