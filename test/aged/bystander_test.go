@@ -28,7 +28,7 @@ var (
 )
 
 // BenchmarkBystander reports the slowest put of clients that only write their own keys, during each kind of maintenance
-// on an aged bucket with three replicas. Run it with -benchtime 1x.
+// on an aged bucket with three replicas, and during bulk work on other buckets. Run it with -benchtime 1x.
 func BenchmarkBystander(b *testing.B) {
 	for _, engine := range []string{"file", "rocksdb"} {
 		b.Run(engine, func(b *testing.B) {
@@ -44,6 +44,12 @@ func BenchmarkBystander(b *testing.B) {
 			r.measure("compaction", r.compact)
 			r.measure("mass expiry", r.prepareExpiry())
 			r.measure("shorter window", r.shorten)
+			if !*removals {
+				r.measure("mirror, source", r.prepareCopies())
+				r.measure("copied delete", r.deleteCopied)
+				r.measure("mirrored purge", r.purgeMirrored)
+				r.measure("locks", r.contend)
+			}
 			b.ReportMetric(0, "ns/op")
 		})
 	}
@@ -83,6 +89,7 @@ func (w *bystander) run(ctx context.Context, key string) {
 }
 
 func newRun(b *testing.B, bucket Bucket) *run {
+	b.Setenv("GOMAXPROCS", "2") // The servers then run all buckets on one shard.
 	r := &run{Bucket: bucket, b: b, servers: process.NewCluster(b, 3, "")}
 	r.js = r.connect(0)
 	r.cleat(r.Add()...)
