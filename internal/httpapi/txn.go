@@ -23,24 +23,24 @@ const txnBytesMax = 4 << 20
 
 // step is one operation of a transaction's request.
 type step struct {
-	Op       string           `json:"op"`
-	Key      string           `json:"key"`
-	Value    *string          `json:"value"`
-	Encoding string           `json:"encoding"`
-	Revision notNull[*uint64] `json:"revision"`
-	Absent   notNull[bool]    `json:"absent"`
-	TTL      *string          `json:"ttl"`
-	Lease    *string          `json:"lease"`
+	Op       string            `json:"op"`
+	Key      string            `json:"key"`
+	Value    *string           `json:"value"`
+	Encoding string            `json:"encoding"`
+	Revision nullable[*uint64] `json:"revision"`
+	Absent   nullable[bool]    `json:"absent"`
+	TTL      *string           `json:"ttl"`
+	Lease    *string           `json:"lease"`
 }
 
-// notNull is a condition of a step. It may be omitted but not null, because JavaScript encodes a number that it failed
-// to parse as null, and the write would then be unconditional.
-type notNull[T any] struct{ value T }
+// nullable is a condition of a step that distinguishes null from omission.
+type nullable[T any] struct {
+	value T
+	null  bool
+}
 
-func (n *notNull[T]) UnmarshalJSON(text []byte) error {
-	if string(text) == "null" {
-		return errors.New("revision and absent must not be null: omit them to write without a condition")
-	}
+func (n *nullable[T]) UnmarshalJSON(text []byte) error {
+	n.null = string(text) == "null"
 	return json.Unmarshal(text, &n.value)
 }
 
@@ -133,6 +133,9 @@ func (c *call) convert(s *step, common nats.Header) (op natskv.Op, err error) {
 		return op, fmt.Errorf("unknown op %q: use put, delete, purge or check", s.Op)
 	case !kv.ValidKey(s.Key):
 		return op, invalidKey(s.Key)
+	// JavaScript encodes a number that it failed to parse as null, and the write must not become unconditional.
+	case (s.Revision.null || s.Absent.null) && op.Revision == nil && !op.Absent:
+		return op, errors.New("revision or absent is null, and the other is no condition: omit both to write without one")
 	case op.Revision != nil && op.Absent, !writes && op.Revision == nil && !op.Absent:
 		return op, errors.New("set either revision or absent")
 	case s.Op != "put" && (s.Value != nil || s.Encoding != "" || s.TTL != nil || s.Lease != nil):

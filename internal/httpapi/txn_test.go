@@ -30,10 +30,14 @@ func TestTransactions(t *testing.T) {
 	for _, bad := range []string{
 		"check a", "put a", "get a", "delete a.*", `delete a "value":"1"`, `delete a "revison":1`, `check b "revision":4`,
 		`check a "revision":1,"absent":true`, `put a "value":"?","encoding":"base64"`, `put a "value":"","ttl":"5s"`,
+		`delete a "revision":null,"absent":false`, `delete a "revision":null,"absent":null`,
 		`delete a "revision":null`, `delete a "absent":null`, `put a "value":"","lease":""`, "put a \"value\":\"\xff\"",
 	} {
 		s.want(400, "", txn("delete b", bad))
 	}
+	s.want(200, "", txn(`check b "revision":4,"absent":null`, `check a "revision":null,"absent":true`))
+	s.want(412, "", txn(`delete b "revision":1,"absent":null`))
+	s.want(412, "", txn(`put b "value":"","revision":null,"absent":true`))
 	s.want(400, "empty", txn())
 	s.want(400, "If-Match", txn("delete b"), `If-Match: "4"`)
 	s.want(405, "", "GET /v1/txn/B")
