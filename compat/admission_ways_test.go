@@ -131,7 +131,7 @@ var waysIn = []*wayIn{
 	{name: "atomic batch in parts", covers: []string{"KindBareBatch"}, send: sendInParts, exempt: ofBatches},
 	{name: "fast batch", covers: []string{"KindFast"}, send: sendFast, exempt: ofBatches},
 	{
-		name: lockWay, covers: []string{"KindLockAcquire"}, send: sendByLock, bucket: true,
+		name: lockWay, covers: []string{"KindLockAcquire", "KindSafeAcquire"}, send: sendByLock, bucket: true,
 		exempt: exemptions(ofBatches, guardPayload, smallLock, guardMessageSize, smallLock),
 	},
 }

@@ -107,7 +107,7 @@ type LockReleaseRequest struct {
 	Token uint64 `json:"token,omitempty"`
 
 	// Final retires the ID, so that a delayed acquire cannot take the lock again. It is needed only if an acquire was not
-	// answered.
+	// answered. The reply confirms it with LockReasonFinal.
 	Final bool `json:"final,omitempty"`
 
 	// Force releases the holder that has Token, without its ID and without waiting for it to stop.
@@ -176,6 +176,12 @@ type LockListResponse struct {
 	Locks []LockInfo `json:"locks"`
 	Next  string     `json:"next,omitempty"`
 	Epoch string     `json:"epoch"`
+}
+
+// LockCounts describes the locks that the server keeps in one bucket.
+type LockCounts struct {
+	Held, Waiters int
+	Expired       uint64 // holders that ended without a release
 }
 
 func lockProblem(id string, wait time.Duration) string {

@@ -57,6 +57,7 @@ func (u *upkeep) maintainLoop() {
 			if touched := s.touched.Swap(false); touched || all || s.unfinished {
 				s.configure()
 				s.compactMarkers(now)
+				s.sweepLocks()
 				s.unfinished = u.maintain(s, now)
 			}
 		}

@@ -29,7 +29,8 @@ const (
 // markerWork is the background work on a bucket's delete markers.
 type markerWork struct {
 	indexing, compacting atomic.Bool
-	passed               time.Time // the start of the last compaction; owned by the maintenance loop
+	sweeping             atomic.Bool // see sweepLocks
+	passed               time.Time   // the start of the last compaction; owned by the maintenance loop
 }
 
 // KeyCounts returns the number of live and deleted keys in the local replica of a bucket, or nil if that is unknown. The

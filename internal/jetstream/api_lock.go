@@ -41,31 +41,38 @@ type lockCall struct {
 	bucket, key string // key is the filter of a listing, and empty for a renewal
 }
 
-var errLocksHeld = api.ErrLockUnsupported.With("it needs cluster format 13; upgrade all servers and finalize the upgrade")
-
 func lockHandler(handle func(lockCall)) func(*call) {
 	return func(c *call) {
-		serve := func() {
+		if !kv.ValidBucket(c.tokens[3]) {
+			c.refuse(api.ErrLockInvalid.With("the bucket name is invalid"))
+			return
+		}
+		c.withLockFormat(meta.FormatLocks, "it", func() {
 			c.findBucket(func(cs *cluster.Stream) {
 				handle(lockCall{leaseCall{c, cs}, c.tokens[3], strings.Join(c.tokens[4:], ".")})
 			})
-		}
-		switch cl := c.svc.cluster; {
-		case !kv.ValidBucket(c.tokens[3]):
-			c.refuse(api.ErrLockInvalid.With("the bucket name is invalid"))
-		case c.via != nil, cl.Understands(meta.FormatLocks):
-			serve()
-		default: // This server may lag behind the one that granted the lock, and a refusal would depose its holder.
-			c.readMeta(func(*meta.Machine) {
-				if cl.Understands(meta.FormatLocks) {
-					serve()
-				} else {
-					c.refuse(errLocksHeld)
-				}
-			})
-		}
+		})
 	}
 }
+
+// withLockFormat calls serve if the cluster has a format, and otherwise refuses the request.
+func (c *call) withLockFormat(format int, feature string, serve func()) {
+	if c.via != nil || c.svc.cluster.Understands(format) {
+		serve()
+		return
+	}
+	// This server may lag behind the one that granted the lock, and a refusal would depose its holder.
+	c.readMeta(func(*meta.Machine) {
+		if c.svc.cluster.Understands(format) {
+			serve()
+			return
+		}
+		reason := fmt.Sprintf("%s needs cluster format %d; upgrade all servers and finalize the upgrade", feature, format)
+		c.refuse(api.ErrLockUnsupported.With(reason))
+	})
+}
+
+func (c lockCall) safe() bool { return c.svc.cluster.Understands(meta.FormatSafeLocks) }
 
 func (c lockCall) keySubject() string { return kv.Subject(c.bucket, c.key) }
 
@@ -139,7 +146,7 @@ func (c lockCall) acquire() {
 		}
 		c.await(api.LockWaitRequest{ID: req.ID, Lease: known.Lease, Wait: req.Wait}, func() { c.report(known) })
 	}
-	c.commit(q.Encode(), func(outcome api.LockResponse, repeated bool) {
+	c.commit(q.Encode(c.safe()), func(outcome api.LockResponse, repeated bool) {
 		if !repeated {
 			confirmed(outcome)
 			return
@@ -154,10 +161,26 @@ func (c lockCall) acquire() {
 
 func (c lockCall) release() {
 	var req api.LockReleaseRequest
-	if c.accepts(&req) {
-		q := stream.Release{Subject: c.keySubject(), ID: req.ID, Writer: c.writer(), Abandon: req.Abandon}
-		c.commit(q.Encode(), func(outcome api.LockResponse, _ bool) { c.report(outcome) })
+	switch {
+	case !c.accepts(&req):
+	case req.Force:
+		c.withLockFormat(meta.FormatSafeLocks, "a forced release", func() { c.forceRelease(req.Token) })
+	default:
+		q := stream.Release{Subject: c.keySubject(), ID: req.ID, Writer: c.writer(), Abandon: req.Abandon, Token: req.Token, Final: req.Final}
+		c.commit(q.Encode(c.safe()), func(outcome api.LockResponse, _ bool) { c.report(outcome) })
 	}
+}
+
+func (c lockCall) forceRelease(token uint64) {
+	var user string
+	if c.by.Client != nil {
+		user = c.by.User()
+	}
+	q := stream.Release{Subject: c.keySubject(), Writer: c.writer(), Token: token, Force: true, Scope: c.scope()}
+	c.commit(q.Encode(true), func(outcome api.LockResponse, _ bool) {
+		c.svc.log.Warn("Lock released by force", "account", c.cs.Account(), "bucket", c.bucket, "key", c.key, "token", token, "user", user)
+		c.report(outcome)
+	})
 }
 
 func (c lockCall) wait() {

@@ -96,7 +96,8 @@ func TestLockDeadlines(t *testing.T) {
 			told <- c.lockRequest(2, "WAIT", api.LockWaitRequest{ID: "a", Token: held.Token, Wait: time.Hour}, api.LockLost)
 		}()
 		time.Sleep(time.Second)
-		_, err := js.Publish(t.Context(), "$KV.B.k", nil)
+		c.acquireLock(1, "a", 0, api.LockHeld)
+		_, err := js.PublishMsg(t.Context(), &nats.Msg{Subject: "$KV.B.k", Header: nats.Header{"KV-Operation": {"DEL"}}})
 		if c.check(err); (<-told).Reason != api.LockReasonDeposed {
 			t.Error("the holder was not told that it is deposed")
 		}
@@ -108,6 +109,65 @@ func TestLockDeadlines(t *testing.T) {
 			t.Error("the recreated bucket has the same epoch")
 		}
 	})
+}
+
+func TestLockOfADeadHolder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newLeaseCluster(t)
+		_, js := c.connect(1)
+		kv, err := js.KeyValue(t.Context(), "B")
+		c.check(err)
+		for _, way := range []string{"delete", "revoke", "force"} {
+			dead := c.lockRequest(1, "ACQUIRE", api.LockAcquireRequest{ID: "dead", TTL: 20 * time.Second}, api.LockHeld)
+			time.Sleep(15 * time.Second)
+			start, want := time.Now(), 5*time.Second
+			switch way {
+			case "delete":
+				c.check(kv.Delete(t.Context(), "k"))
+			case "revoke":
+				c.check(c.ask(2, &nats.Msg{Subject: api.Prefix + "CLEAT.LEASE.REVOKE.B." + dead.Lease}, new(api.LeaseRevokeResponse)))
+				err := c.ask(2, &nats.Msg{Subject: api.Prefix + "CLEAT.LEASE.RENEW.B." + dead.Lease}, nil)
+				if !errors.Is(err, api.ErrLeaseNotFound) {
+					t.Errorf("renewing the revoked lease: %v", err)
+				}
+			case "force":
+				c.lockRequest(2, "RELEASE", api.LockReleaseRequest{Force: true, Token: dead.Token}, api.LockReleased)
+				want = 0
+			}
+			for reply := new(api.LockResponse); reply.State != api.LockHeld && time.Since(start) < time.Minute; {
+				c.check(c.askLock(3, "ACQUIRE.B.k", api.LockAcquireRequest{ID: "next", Wait: time.Second}, reply))
+			}
+			if took := time.Since(start); took < want || took > want+time.Second {
+				t.Errorf("%s: the lock was free after %s, want %s", way, took, want)
+			}
+			c.lockRequest(3, "RELEASE", api.LockReleaseRequest{ID: "next"}, api.LockReleased)
+		}
+	})
+}
+
+func TestWatcherSeesTheEndOfARemovedLock(t *testing.T) {
+	for _, metadata := range []map[string]string{nil, {"cleat.retain": "1h", "cleat.resume": "strict"}} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newLeaseCluster(t)
+			_, js := c.connect(1)
+			kv, err := js.UpdateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", Replicas: 3, History: 5, Metadata: metadata})
+			c.check(err)
+			held := c.acquireLock(1, "a", 0, api.LockHeld)
+			c.lockRequest(2, "RELEASE", api.LockReleaseRequest{ID: "a"}, api.LockReleased)
+			time.Sleep(15 * time.Second)
+			status, err := kv.Status(t.Context())
+			c.check(err)
+			if status.Values() != 0 {
+				t.Errorf("%d revisions are left", status.Values())
+			}
+			watcher, err := kv.Watch(t.Context(), "k", jetstream.ResumeFromRevision(held.Token+1))
+			c.check(err)
+			if e := <-watcher.Updates(); e == nil || e.Operation() != jetstream.KeyValueDelete {
+				t.Errorf("the watcher got %v", e)
+			}
+			c.check(watcher.Stop())
+		})
+	}
 }
 
 func TestLockQueueSurvivesItsLeader(t *testing.T) {
@@ -132,6 +192,7 @@ func TestLockQueueSurvivesItsLeader(t *testing.T) {
 		for _, bad := range [][2]string{
 			{"ACQUIRE.B.k", `{}`}, {"ACQUIRE.B.*", `{"id":"a"}`}, {"ACQUIRE.B.k._cleat.lease", `{"id":"a"}`},
 			{"ACQUIRE.B.k", `{"id":"a","ttl":10}`}, {"WAIT.B.k", `{"id":"a","wait":-1}`}, {"RENEW.B", `{"locks":[]}`},
+			{"RELEASE.B.k", `{"force":true}`}, {"RELEASE.B.k", `{"force":true,"token":1,"id":"a"}`},
 		} {
 			if err := c.askLock(other, bad[0], json.RawMessage(bad[1]), nil); !errors.Is(err, api.ErrLockInvalid) {
 				t.Errorf("%s: got %v", bad, err)

@@ -108,6 +108,11 @@ const (
 
 	KindLockAcquire Kind = 72 // see Acquire
 	KindLockRelease Kind = 73 // see Release
+
+	// These turn on the lock rules of meta.FormatSafeLocks; see withSafeLocks.
+	KindSafeAcquire Kind = 74 // see Acquire
+	KindSafeRelease Kind = 75 // see Release
+	KindLockSweep   Kind = 76 // remove the revisions and ids of released locks that are due as of the stamp
 )
 
 // kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
@@ -208,7 +213,12 @@ func init() {
 		KindTxn:           {name: "Txn", format: 12, messages: txnWrites, scope: txnKeys, apply: (*apply).applyTxn},
 
 		KindLockAcquire: {name: "LockAcquire", format: 13, auxiliary: contenderGrowth, apply: decoded(decodeAcquire, (*apply).acquire)},
-		KindLockRelease: {name: "LockRelease", format: 13, stores: never, apply: decoded(decodeRelease, (*apply).release)},
+		KindLockRelease: {name: "LockRelease", format: 13, stores: never, apply: as(KindLockRelease, (*apply).releaseCommand)},
+		KindSafeAcquire: {name: "SafeAcquire", format: 14, auxiliary: contenderGrowth,
+			apply: withSafeLocks(decoded(decodeAcquire, (*apply).acquire))},
+		KindSafeRelease: {name: "SafeRelease", format: 14, stores: never,
+			apply: withSafeLocks(as(KindSafeRelease, (*apply).releaseCommand))},
+		KindLockSweep: {name: "LockSweep", format: 14, stores: never, apply: withSafeLocks((*apply).applyLockSweep)},
 	}
 }
 

@@ -67,8 +67,11 @@ func exampleCommands() [][]byte {
 		EncodeRecordedPurge("w", EncodePurge(purge)),
 		EncodeAuditedPurge(purge, "w"),
 		EncodeTxn([][]byte{AppendMember(nil, "$KV.b.c", nil, []byte("1"))}, [][]byte{member}),
-		(&Acquire{Subject: key, ID: "i", Lease: lease, Value: "v", Writer: "w", Try: true, Epoch: "e", HolderTTL: 1, Delay: 2}).Encode(),
-		(&Release{Subject: key, ID: "i", Writer: "w", Abandon: lease}).Encode(),
+		(&Acquire{Subject: key, ID: "i", Lease: lease, Value: "v", Writer: "w", Try: true, Epoch: "e", HolderTTL: 1, Delay: 2}).Encode(false),
+		(&Release{Subject: key, ID: "i", Writer: "w", Abandon: lease}).Encode(false),
+		(&Acquire{Subject: key, ID: "i", Lease: lease, Value: "v"}).Encode(true),
+		(&Release{Subject: key, ID: "i", Writer: "w", Abandon: lease, Scope: "s", Token: 2, Final: true}).Encode(true),
+		EncodeLockSweep(),
 	}
 }
 

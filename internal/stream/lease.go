@@ -33,6 +33,16 @@ func EncodeSessionBind(sessions []Lease) []byte {
 
 func (a *apply) leaseTable() *LeaseTable { return &a.s.leases }
 
+// clientLease returns the lease that a client names, or nil. A revoked lease stays gone for clients while it serves as a
+// lock's timer.
+func (a *apply) clientLease(id string) *leaseEntry {
+	e := a.leaseTable().byID[id]
+	if e != nil && e.Timer && a.s.locks.safe.Load() {
+		return nil
+	}
+	return e
+}
+
 // beginLeaseCommand turns leases on, and returns an error if they cannot change now.
 func (a *apply) beginLeaseCommand() *api.Error {
 	if !a.leaseTable().recorded.Swap(true) {
@@ -142,6 +152,7 @@ func (a *apply) endLease(e *leaseEntry, by *Revocation, r *Result) error {
 		}
 	}
 	marker.header = a.closeHeader(block, by.Writer)
+	plain := func() []byte { return a.closeHeader(by.markerLines(reason), by.Writer) }
 	for _, subj := range slices.Sorted(maps.Keys(e.keys)) {
 		if _, attached := e.keys[subj]; !attached { // The stream's limits removed it to make room for an earlier marker.
 			continue
@@ -153,7 +164,7 @@ func (a *apply) endLease(e *leaseEntry, by *Revocation, r *Result) error {
 		p, stored := marker, Result{}
 		p.name = subj
 		p.prior, _ = a.tx.Subject(subj)
-		if err := a.store(&p, &stored); err != nil {
+		if err := a.storeLeaseMarker(&p, plain, &stored); err != nil {
 			return err
 		}
 		r.Republish = append(r.Republish, stored.Republish...)
@@ -197,7 +208,7 @@ func (a *apply) checkLease(p *publish) *api.Error {
 		return nil
 	}
 	t := a.leaseTable()
-	switch e := t.byID[id]; {
+	switch e := a.clientLease(id); {
 	case !ok, e == nil && !l.Session() && !planted.LeaseUnchecked.On():
 		return api.ErrLeaseNotFound
 	case e == nil && len(t.byID) >= api.LeasesMax:

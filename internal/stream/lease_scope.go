@@ -42,7 +42,7 @@ func (v *Revocation) markerLines(reason string) []byte {
 
 func (a *apply) revokeLeaseAs(body []byte, r *Result) error {
 	v, ok := decodeRevocation(body)
-	switch e := a.leaseTable().byID[v.ID]; {
+	switch e := a.clientLease(v.ID); {
 	case !ok:
 		return errCommand
 	case e == nil:

@@ -10,7 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/header"
-	"github.com/cleatkv/cleat/internal/planted"
 )
 
 // Acquire is the command that adds a contender to a lock. If the contender exists, the result is a Duplicate, and its
@@ -29,8 +28,13 @@ type Acquire struct {
 	Delay time.Duration // how long a holder in a deleted bucket of the same name may still run
 }
 
-// Encode returns the command.
-func (q *Acquire) Encode() []byte { return q.appendTo([]byte{byte(KindLockAcquire)}) }
+// Encode returns the command: KindSafeAcquire if safe is set, and otherwise KindLockAcquire.
+func (q *Acquire) Encode(safe bool) []byte {
+	if safe {
+		return q.appendTo([]byte{byte(KindSafeAcquire)})
+	}
+	return q.appendTo([]byte{byte(KindLockAcquire)})
+}
 
 func (q *Acquire) appendTo(b []byte) []byte {
 	for _, field := range [...]string{q.Subject, q.ID, q.Lease, q.Value, q.Writer, q.Epoch} {
@@ -75,25 +79,16 @@ func contenderGrowth(s *Stream, body []byte, _ *api.StreamConfig) int64 {
 	return leaseOverhead + q.bytes()
 }
 
-// Release is the command that removes a contender from a lock, if it is there.
-type Release struct {
-	Subject, ID string
-	Writer      string
-	Abandon     string // see api.LockReleaseRequest
-}
-
-// Encode returns the command.
-func (q *Release) Encode() []byte {
-	return EncodeLeases(KindLockRelease, q.Subject, q.ID, q.Writer, q.Abandon)
-}
-
-func decodeRelease(body []byte) (Release, error) {
-	d := fields.Reader{B: body}
-	q := Release{Subject: string(d.Bytes()), ID: string(d.Bytes()), Writer: string(d.Bytes()), Abandon: string(d.Bytes())}
-	if d.Bad || len(d.B) > 0 {
-		return q, errCommand
+// withSafeLocks wraps the lock commands of meta.FormatSafeLocks. The first one turns on that format's rules for every later
+// command of the bucket, because a put or an expiry also settles a lock.
+func withSafeLocks(run applyFunc) applyFunc {
+	return func(a *apply, body []byte, r *Result) error {
+		if t := &a.s.locks; !t.safe.Load() {
+			t.safe.Store(true)
+			a.tx.SetAux(auxSafeLocks, binary.AppendUvarint(nil, 0))
+		}
+		return run(a, body, r)
 	}
-	return q, nil
 }
 
 // Lock returns the outcome of an Acquire or a Release that was not refused.
@@ -114,7 +109,12 @@ func (a *apply) acquire(q Acquire, r *Result) error {
 	}
 	t := &a.s.locks
 	_, c := t.find(q.Subject, q.ID)
-	if r.Duplicate = c != nil; !r.Duplicate {
+	if c == nil && t.isFinal(q.Subject, q.ID) {
+		a.reportLock(r, api.LockStatus{State: api.LockLost, Reason: api.LockReasonFinal, Hint: "this id had its final release; use a new one"})
+		return nil
+	}
+	r.Duplicate = c != nil
+	if !r.Duplicate {
 		if err := a.addContender(&q, r); err != nil || r.Err != nil {
 			return err
 		}
@@ -144,10 +144,15 @@ func (a *apply) addContender(q *Acquire, r *Result) error {
 			return err
 		}
 	}
+	t := &a.s.locks
+	if t.crowded(&a.set.Config, a.tx) {
+		if err := a.removeReleased(acquireRemovals); err != nil {
+			return err
+		}
+	}
 	if _, err := a.holderValue(q, r); err != nil || r.Err != nil {
 		return err
 	}
-	t := &a.s.locks
 	l := t.byKey[q.Subject]
 	if l == nil {
 		l = newLock(q.Subject)
@@ -201,39 +206,4 @@ func (a *apply) closeHeader(lines []byte, writer string) []byte {
 		return WithWriter(lines, cmp.Or(writer, api.Writer{Via: api.ViaServer}.Encode()))
 	}
 	return lines
-}
-
-func (a *apply) release(q Release, r *Result) error {
-	if r.Err = a.beginLeaseCommand(); r.Err != nil {
-		return nil
-	}
-	a.reportLock(r, api.LockStatus{State: api.LockReleased})
-	l, c := a.s.locks.find(q.Subject, q.ID)
-	if planted.StaleRelease.On() && l != nil && c == nil {
-		c = l.first()
-	}
-	if c == nil || q.Abandon != "" && (q.Abandon != c.Lease || c.repeated && l.granted(c)) {
-		return nil
-	}
-	return a.dismiss(l, c, &Revocation{Writer: q.Writer}, r)
-}
-
-// dismiss removes a contender and ends its lease, which deletes the key of a holder. by is as for endLease.
-func (a *apply) dismiss(l *lock, c *contender, by *Revocation, r *Result) error {
-	a.s.locks.leave(a.tx, l, c)
-	if e := a.leaseTable().byID[c.Lease]; e != nil {
-		return a.endLease(e, by, r)
-	}
-	return nil
-}
-
-// lockLeaseEnded is called after the lease of a contender or a timer has ended. A holder whose lease was revoked does not
-// know that yet, so it stays, and settleLocks deposes it.
-func (a *apply) lockLeaseEnded(e *leaseEntry, expired bool) {
-	t := &a.s.locks
-	l, c := t.find(e.lock, e.contender)
-	if c != nil && (!l.granted(c) || expired && l.Reason == api.LockReasonHeld) {
-		t.leave(a.tx, l, c)
-	}
-	t.touch(e.lock)
 }

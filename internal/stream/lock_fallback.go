@@ -82,7 +82,7 @@ func (t *LockTable) refusesClaim(p *publish) bool {
 // fallbackHolder returns the obstacle that the lock's key and guard pose.
 func (a *apply) fallbackHolder(l *lock, r *Result) (o obstacle, err error) {
 	value, guard := newestIn(a.tx, l.subject), newestIn(a.tx, l.subject+kv.LockGuardSuffix)
-	if l.Replaceable != value.Seq {
+	if l.Replaceable != value.Seq || a.s.locks.safe.Load() && !claimsLock(value.Header) { // Format 13 also marked data.
 		l.Replaceable = 0
 	}
 	g, occupied := parseGuard(guard.Header, guard.Data), isValue(&value) && l.Replaceable == 0

@@ -40,6 +40,7 @@ func (a *apply) settleLocks(r *Result) error {
 
 func (a *apply) settleLock(l *lock, r *Result) error {
 	if l.Token != 0 && l.Reason == api.LockReasonDeposed && a.elapsed(l, causeDeposed) {
+		a.s.locks.countExpiry(a.tx)
 		if err := a.dismiss(l, l.first(), nil, r); err != nil {
 			return err
 		}
@@ -86,6 +87,9 @@ func (a *apply) grantLock(l *lock, r *Result) error {
 		return err
 	}
 	r.Republish = append(r.Republish, stored.Republish...)
+	if a.s.locks.safe.Load() {
+		a.extendRun(l, p.prior.Last, stored.Seq)
+	}
 	l.Replaceable, l.Epoch = 0, a.epoch().ID
 	a.s.locks.setState(l, stored.Seq, api.LockReasonHeld, 0)
 	return nil
@@ -98,9 +102,12 @@ func (a *apply) checkHolder(l *lock) {
 	if key, _ := a.tx.Subject(l.subject); key.Last == l.Token && l.Reason == api.LockReasonHeld {
 		return
 	}
-	if value := newestIn(a.tx, l.subject); isValue(&value) && !claimsLock(value.Header) {
-		l.Replaceable = value.Seq
+	if !a.s.locks.safe.Load() { // Format 13 lets the next holder replace the value that deposed this one.
+		if value := newestIn(a.tx, l.subject); isValue(&value) && !claimsLock(value.Header) {
+			l.Replaceable = value.Seq
+		}
 	}
+	// The holder's own lease normally expires first. The timer bounds the wait if lease requests keep renewing it.
 	o := obstacle{api.LockReasonDeposed, causeDeposed, l.first().ttl()}
 	if planted.DeposedNotAwaited.On() {
 		o.lasts = time.Second
@@ -128,9 +135,14 @@ func (a *apply) block(l *lock, o obstacle) {
 	for leases.byID[api.LeaseID(number, ttl)] != nil {
 		number++
 	}
-	l.Timer, l.Cause = api.LeaseID(number, ttl), o.cause
-	leases.save(a.tx, Lease{ID: l.Timer, TTL: ttl})
-	leases.bind(l.Timer, l.subject, "")
+	a.startTimer(l, Lease{ID: api.LeaseID(number, ttl), TTL: ttl}, o.cause)
+}
+
+func (a *apply) startTimer(l *lock, timer Lease, cause string) {
+	timer.Timer = true
+	l.Timer, l.Cause = timer.ID, cause
+	a.leaseTable().save(a.tx, timer)
+	a.leaseTable().bind(timer.ID, l.subject, "")
 }
 
 // elapsed reports whether the timer for a cause has just expired.

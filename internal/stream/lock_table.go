@@ -5,6 +5,7 @@ import (
 	"container/list"
 	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -24,7 +25,11 @@ const (
 	auxLock      = "lock/"      // + subject: JSON of lockRecord
 	auxContender = "contender/" // + subject, a space, ticket 8 big endian: | ticket uv | not before sv | repeated 1 | Acquire |
 
-	contenderOverhead = 256 // see Stream.AuxiliaryBytes
+	auxSafeLocks = "safe-locks" // | expired holders uv |; present once the rules of meta.FormatSafeLocks apply
+	auxReleased  = "released/"  // + subject: see timedRecords
+	auxFinal     = "final/"     // + finalID: see timedRecords
+
+	contenderOverhead, finalIDOverhead = 256, 64 // see Stream.AuxiliaryBytes
 
 	// A listing shows this many waiters of a lock, and this many characters of each.
 	listedWaiters, listedWaiterRunes = 64, 48
@@ -33,7 +38,12 @@ const (
 // LockTable holds the locks of a bucket that are in use. The stream's owner goroutine holds mu to change it, but reads it
 // without the mutex. Any goroutine may call the exported methods.
 type LockTable struct {
-	bytes atomic.Int64 // of the contenders
+	bytes   atomic.Int64  // of the contenders
+	safe    atomic.Bool   // see withSafeLocks
+	expired atomic.Uint64 // holders, since safe was set
+
+	released timedRecords // the revisions that free locks have left
+	final    timedRecords // the ids of final releases
 
 	mu    sync.RWMutex
 	byKey map[string]*lock // by subject
@@ -63,8 +73,10 @@ type lockRecord struct {
 	Timer string `json:"timer,omitempty"`
 	Cause string `json:"cause,omitempty"`
 
-	Replaceable uint64 `json:"replaceable,omitempty"` // the revision of a value that the next holder may overwrite
+	Replaceable uint64 `json:"replaceable,omitempty"` // the revision of a dead holder's value, which the next overwrites
 	Epoch       string `json:"epoch,omitempty"`       // the epoch in which earlier holders are known to have stopped
+
+	Run lockRun `json:"run,omitzero"` // of the latest holder; from meta.FormatSafeLocks
 
 	// These describe the contenders that use ordinary writes; see lock_fallback.go.
 	GuardTTL time.Duration    `json:"guard_ttl,omitempty"`
@@ -126,7 +138,8 @@ func (t *LockTable) find(subj, id string) (*lock, *contender) {
 	return nil, nil
 }
 
-// Status returns the state of a contender. Unless that is api.LockLost, changed is closed when the state changes.
+// Status returns the state of a contender. Unless that is api.LockLost, changed is closed when the state changes, or
+// when a waiter's key turns out to hold data.
 func (t *LockTable) Status(subj, id string) (status api.LockStatus, changed <-chan struct{}) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -134,7 +147,11 @@ func (t *LockTable) Status(subj, id string) (status api.LockStatus, changed <-ch
 	case c == nil:
 		return api.LockStatus{State: api.LockLost}, nil
 	case !l.granted(c):
-		return api.LockStatus{State: api.LockWaiting, Lease: c.Lease, Reason: l.Reason, HolderTTL: l.holderTTL()}, c.changed
+		status = api.LockStatus{State: api.LockWaiting, Lease: c.Lease, Reason: l.Reason, HolderTTL: l.holderTTL()}
+		if l.Reason == api.LockReasonOccupied {
+			status.Hint = api.LockHintOccupied
+		}
+		return status, c.changed
 	case l.Reason == api.LockReasonDeposed:
 		return api.LockStatus{State: api.LockLost, Reason: l.Reason}, nil
 	case planted.TokenIsTicket.On():
@@ -168,11 +185,34 @@ func (t *LockTable) Describe(subj string) (info api.LockInfo, ok bool) {
 	for e := l.queue.Front(); e != nil && len(info.Waiters) < listedWaiters; e = e.Next() {
 		if c := contenderAt(e); !l.granted(c) {
 			info.Waiters = append(info.Waiters, fmt.Sprintf("%.*s", listedWaiterRunes, c.Value))
-		} else if l.Reason == api.LockReasonHeld {
+		} else {
 			info.Token, info.Lease, info.Value = l.Token, c.Lease, c.Value
 		}
 	}
 	return info, true
+}
+
+// Counts returns the figures for the bucket's metrics.
+func (t *LockTable) Counts() (n api.LockCounts) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, l := range t.byKey { // order: sums
+		n.Waiters += l.waiting()
+		if l.Token != 0 {
+			n.Held++
+		}
+	}
+	n.Expired = t.expired.Load()
+	return n
+}
+
+// countExpiry counts a holder that ended without a release. The count is replicated, so that a restart, which replays the
+// log, does not count it again.
+func (t *LockTable) countExpiry(tx storage.Tx) {
+	if t.safe.Load() {
+		t.expired.Add(1)
+		tx.SetAux(auxSafeLocks, binary.AppendUvarint(nil, t.expired.Load()))
+	}
 }
 
 // HolderTTLs returns, by subject, the TTL of each holder that may be running.
@@ -237,8 +277,14 @@ func (t *LockTable) leave(tx storage.Tx, l *lock, c *contender) {
 func (t *LockTable) setState(l *lock, token uint64, reason string, guardTTL time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if c := l.first(); token != 0 && (token != l.Token || reason != l.Reason) {
-		t.wakes, c.changed = append(t.wakes, c.changed), make(chan struct{})
+	wake := func(c *contender) { t.wakes, c.changed = append(t.wakes, c.changed), make(chan struct{}) }
+	switch {
+	case token != 0 && (token != l.Token || reason != l.Reason):
+		wake(l.first())
+	case reason == api.LockReasonOccupied && reason != l.Reason:
+		for e := l.queue.Front(); e != nil; e = e.Next() {
+			wake(contenderAt(e))
+		}
 	}
 	l.Token, l.Reason, l.GuardTTL = token, reason, guardTTL
 }
@@ -276,6 +322,11 @@ func (t *LockTable) load(r storage.Reader, leases *LeaseTable) (err error) {
 		}
 		return ok
 	}
+	record, safe := r.Aux(auxSafeLocks)
+	expired, size := binary.Uvarint(record)
+	check(!safe || size > 0, auxSafeLocks)
+	t.safe.Store(safe)
+	t.expired.Store(expired)
 	r.AuxRange(auxLock, func(key string, b []byte) bool {
 		l := newLock(strings.Clone(key[len(auxLock):]))
 		t.byKey[l.subject], l.stored = l, bytes.Clone(b)
@@ -290,11 +341,13 @@ func (t *LockTable) load(r storage.Reader, leases *LeaseTable) (err error) {
 			return false
 		}
 		c.Acquire = acquire
-		t.link(l, c)                                                             // The keys of one lock sort by ticket.
-		return check(leases.bind(c.Lease, l.subject, c.ID) || l.granted(c), key) // A deposed holder may have no lease.
+		t.link(l, c) // The keys of one lock sort by ticket.
+
+		// The revoked lease of a deposed holder is gone, or has become the lock's timer.
+		return check(c.Lease == l.Timer || leases.bind(c.Lease, l.subject, c.ID) || l.granted(c), key)
 	})
 	for subj, l := range t.byKey { // order: any offender will do
 		check(l.waiting() >= 0, auxLock+subj)
 	}
-	return err
+	return errors.Join(err, t.released.load(r, auxReleased), t.final.load(r, auxFinal))
 }

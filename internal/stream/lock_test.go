@@ -18,10 +18,13 @@ import (
 const lockKey, lockTTL = "a.lock", 10 * time.Second
 
 // lockWorld is a bucket with one lock.
-type lockWorld struct{ *world }
+type lockWorld struct {
+	*world
+	safe bool // it proposes the commands of meta.FormatSafeLocks
+}
 
 func newLockWorld(t *testing.T, changes ...func(*api.StreamConfig)) lockWorld {
-	w := lockWorld{newWorld(t)}
+	w := lockWorld{newWorld(t), true}
 	w.bucket(true, func(c *api.StreamConfig) {
 		for _, change := range changes {
 			change(c)
@@ -31,8 +34,8 @@ func newLockWorld(t *testing.T, changes ...func(*api.StreamConfig)) lockWorld {
 }
 
 func (w lockWorld) propose(q Acquire) *Result {
-	q.Subject, q.Lease, q.Value = lockKey, api.LeaseID(w.index, lockTTL), cmp.Or(q.Value, q.ID)
-	return w.apply(q.Encode())[0]
+	q.Subject, q.Lease, q.Value = cmp.Or(q.Subject, lockKey), api.LeaseID(w.index, lockTTL), cmp.Or(q.Value, q.ID)
+	return w.apply(q.Encode(w.safe))[0]
 }
 
 func (w lockWorld) acquire(ids ...string) {
@@ -44,7 +47,12 @@ func (w lockWorld) acquire(ids ...string) {
 	}
 }
 
-func (w lockWorld) release(id string) { w.apply((&Release{Subject: lockKey, ID: id}).Encode()) }
+func (w lockWorld) release(id string) { w.end(Release{ID: id}) }
+
+func (w lockWorld) end(q Release) *Result {
+	q.Subject = cmp.Or(q.Subject, lockKey)
+	return w.apply(q.Encode(w.safe))[0]
+}
 
 func (w lockWorld) status(id string) api.LockStatus {
 	status, _ := w.s.Locks().Status(lockKey, id)
@@ -106,7 +114,9 @@ func TestLockAgainstModel(t *testing.T) {
 		w := newLockWorld(t, func(c *api.StreamConfig) {
 			c.MaxMsgsPerSubject, c.SubjectDeleteMarkerTTL = int64(1+seed%2*4), time.Duration(seed/2%2)*time.Second
 		})
+		w.safe = seed%8 < 4
 		var queue []string
+		var data uint64  // the revision of a value that no lock may replace
 		var token uint64 // the latest
 		deposed, passed := false, true
 		remove := func(id string) {
@@ -120,7 +130,7 @@ func TestLockAgainstModel(t *testing.T) {
 			before, changed := w.s.Locks().Status(lockKey, id)
 			switch n := rnd.IntN(10); {
 			case n < 4:
-				if w.propose(Acquire{ID: id, Try: n == 0}); !slices.Contains(queue, id) && (n > 0 || len(queue) == 0) {
+				if w.propose(Acquire{ID: id, Try: n == 0}); !slices.Contains(queue, id) && (n > 0 || len(queue) == 0 && data == 0) {
 					queue = append(queue, id)
 				}
 			case n < 6:
@@ -132,6 +142,9 @@ func TestLockAgainstModel(t *testing.T) {
 			case n == 7 && deposed:
 				w.elapse(lockTTL)
 				remove(queue[0])
+			case n == 7 && data != 0:
+				w.write(lockKey, deleteLine)
+				data = 0
 			case n == 7 && len(queue) > 0:
 				deposed = true
 				w.apply([][]byte{
@@ -139,13 +152,22 @@ func TestLockAgainstModel(t *testing.T) {
 					AppendPublish(nil, "a.other", headerLines("Nats-Rollup: all"), nil), EncodePurge(&Purge{}),
 					EncodeDelete(&Delete{Seq: token}), (&Revocation{ID: w.status(queue[0]).Lease}).Encode(),
 				}[rnd.IntN(6)])
+				if m := newestIn(w.engine, lockKey); w.safe && isValue(&m) && m.Seq > token {
+					data = m.Seq
+				}
+			case n == 8 && w.safe:
+				w.now += releasedKeptMin
+				w.apply(EncodeLockSweep())
 			default:
 				w.apply(EncodeExpire(), EncodeLeases(KindLeaseTakeover))
 				w.restart()
 			}
+			if data != 0 && newestIn(w.engine, lockKey).Seq != data {
+				t.Fatalf("seed %d, step %d: the value at revision %d was replaced", seed, step, data)
+			}
 			for _, id := range ids {
 				got, want := w.status(id), api.LockLost
-				if i := slices.Index(queue, id); i > 0 {
+				if i := slices.Index(queue, id); i > 0 || i == 0 && !deposed && data != 0 {
 					want = api.LockWaiting
 				} else if i == 0 && !deposed {
 					m := newestIn(w.engine, lockKey)
@@ -334,7 +356,7 @@ func TestAbandonKeepsALockThatAnotherReplyMayHaveReported(t *testing.T) {
 	w.acquire("a", "b", "b")
 	w.restart()
 	for _, id := range []string{"a", "b"} {
-		w.apply((&Release{Subject: lockKey, ID: id, Abandon: w.status(id).Lease}).Encode())
+		w.end(Release{ID: id, Abandon: w.status(id).Lease})
 		w.expect("b", api.LockHeld, "")
 	}
 }

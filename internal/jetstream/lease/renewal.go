@@ -30,7 +30,7 @@ func (k *Keeper) Renew(batch []Renewal, done func()) {
 		for i := range batch {
 			if r := &batch[i]; err != nil {
 				r.Err = api.ErrUnavailable
-			} else if l, ok := m.Leases().Get(r.ID); !ok {
+			} else if l, ok := m.Leases().Get(r.ID); !ok || l.Timer {
 				r.Err = api.ErrLeaseNotFound
 			} else {
 				r.Keys = l.Keys
