@@ -248,11 +248,11 @@ paths:
     post:
       operationId: acquireLock
       summary: Wait for a lock
-      description: Hanging up gives up the lock. Repeating the request with the same id keeps the place in the queue.
+      description: Hanging up gives up the lock. Repeating the request with the same id keeps the place in the queue, also after a 503.
       parameters:
         - {name: id, in: query, description: Unique to the contender; random by default., schema: {type: string, maxLength: 64}}
         - {name: ttl, in: query, schema: {type: string, default: 10s}}
-        - {name: wait, in: query, description: When to answer 202., schema: {type: string, default: 1h}}
+        - {name: wait, in: query, description: "When to answer 202, up to 1h. Without it, a request that ends in the queue gets 503.", schema: {type: string}}
         - {name: try, in: query, description: Answer 409 instead of waiting., schema: {type: boolean, enum: [true]}}
         - {name: epoch, in: query, description: The epoch in which the contender has waited before., schema: {type: string}}
       requestBody:
@@ -271,7 +271,7 @@ paths:
         "412": {$ref: "#/components/responses/NoLocks"}
         "413": {$ref: "#/components/responses/TooLarge"}
         "429": {$ref: "#/components/responses/QueueFull"}
-        "503": {$ref: "#/components/responses/Unavailable"}
+        "503": {$ref: "#/components/responses/NotGranted"}
         "504": {$ref: "#/components/responses/Unknown"}
         "507": {$ref: "#/components/responses/Full"}
     put:
@@ -281,11 +281,11 @@ paths:
         - {name: id, in: query, required: true, schema: {type: string}}
       responses:
         "200": {$ref: "#/components/responses/Contender"}
-        "202": {$ref: "#/components/responses/Contender"}
         "400": {$ref: "#/components/responses/Invalid"}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
         "404": {$ref: "#/components/responses/NotFound"}
+        "409": {$ref: "#/components/responses/Contender"}
         "410": {$ref: "#/components/responses/Contender"}
         "412": {$ref: "#/components/responses/NoLocks"}
         "503": {$ref: "#/components/responses/Unavailable"}
@@ -295,6 +295,8 @@ paths:
       summary: Give up a lock or a place in its queue
       parameters:
         - {name: id, in: query, required: true, schema: {type: string}}
+        - {name: token, in: query, description: Release only the hold with this token., schema: {type: integer, format: int64, minimum: 1}}
+        - {name: final, in: query, description: "Retire the id for 15 minutes, so that a delayed POST gets 410.", schema: {type: boolean, enum: [true]}}
       responses:
         "200": {$ref: "#/components/responses/Contender"}
         "400": {$ref: "#/components/responses/Invalid"}
@@ -390,9 +392,24 @@ components:
       content:
         application/json: {schema: {$ref: "#/components/schemas/Error"}}
     Contender:
-      description: The contender is held or released (200), waiting (202), busy (409) or lost (410).
+      description: The contender is held or released (200), waiting (202 or 409), busy (409) or lost (410).
       content:
         application/json: {schema: {$ref: "#/components/schemas/Contender"}}
+    NotGranted:
+      description: The lock was not granted. If the reply has a state, the contender keeps its place for one TTL.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [error]
+            properties:
+              error: {type: string, minLength: 1}
+              id: {type: string}
+              state: {enum: [waiting]}
+              lease: {type: string}
+              reason: {type: string}
+              valid_seconds: {type: number}
+              epoch: {type: string}
     NoLocks:
       description: The bucket's settings or the cluster's format do not allow locks.
       content:
@@ -410,7 +427,8 @@ components:
         state: {enum: [held, waiting, busy, lost, released]}
         token: {type: integer}
         lease: {type: string}
-        reason: {enum: [held, occupied, deposed, abandoned, turn, epoch]}
+        reason: {enum: [held, occupied, deposed, abandoned, turn, epoch, final]}
+        hint: {type: string, description: What to do if waiting will not help.}
         valid_seconds: {type: number, description: The lease lasts at least this long from when the request was sent.}
         epoch: {type: string, description: Changes when the bucket is recreated or restored.}
     Error:
@@ -455,14 +473,14 @@ components:
         steps: {type: array, minItems: 1, items: {$ref: "#/components/schemas/Step"}}
     Step:
       type: object
-      description: A step has at most one of revision and absent, and a check has one. A key's conditions cannot follow a write of it.
+      description: A step has at most one of revision and absent, and a check has one. The other may then be null. A key's conditions cannot follow a write of it.
       required: [op, key]
       additionalProperties: false
       properties:
         op: {type: string, enum: [put, delete, purge, check]}
         key: {type: string}
-        revision: {type: integer, format: int64, minimum: 0, description: "The key must be at this revision. 0 means no entry, not even a marker."}
-        absent: {type: boolean, description: "The key must be new, deleted or expired."}
+        revision: {type: integer, format: int64, minimum: 0, nullable: true, description: "The key must be at this revision. 0 means no entry, not even a marker."}
+        absent: {type: boolean, nullable: true, description: "The key must be new, deleted or expired."}
         value: {type: string, description: Required for a put.}
         encoding: {type: string, enum: [text, base64], description: For a put. The default is text.}
         ttl: {type: string, example: 30s, description: For a put.}

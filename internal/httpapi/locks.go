@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"net/http"
+	"strconv"
 	"time"
 	"unicode/utf8"
 
@@ -28,17 +29,19 @@ type lockRecord struct {
 	Reason string  `json:"reason,omitempty"`
 	Valid  float64 `json:"valid_seconds,omitempty"` // the lease lasts at least this long from when the request was sent
 	Epoch  string  `json:"epoch"`
+	Hint   string  `json:"hint,omitempty"`
+	Error  string  `json:"error,omitempty"` // with status 503, as in every reply with that status
 }
 
 var lockStatuses = map[string]int{
-	api.LockHeld: http.StatusOK, api.LockReleased: http.StatusOK, api.LockWaiting: http.StatusAccepted,
-	api.LockBusy: http.StatusConflict, api.LockLost: http.StatusGone,
+	api.LockHeld: http.StatusOK, api.LockReleased: http.StatusOK, api.LockBusy: http.StatusConflict, api.LockLost: http.StatusGone,
 }
 
 // contender is the state of one lock request.
 type contender struct {
 	*call
 	id      string
+	waiting int // the HTTP status if the request ends with the contender in the queue
 	known   api.LockResponse
 	began   time.Time
 	renewed time.Duration // when the last confirmed renewal was sent, after began
@@ -48,7 +51,7 @@ func (c *call) contender(id string) (*contender, error) {
 	if id == "" || len(id) > api.LockIDBytesMax || !utf8.ValidString(id) {
 		return nil, failf(http.StatusBadRequest, "invalid id: use the contender's unique text of 1 to %d bytes", api.LockIDBytesMax)
 	}
-	return &contender{call: c, id: id, began: time.Now()}, nil
+	return &contender{call: c, id: id, waiting: http.StatusConflict, began: time.Now()}, nil
 }
 
 // request sends a lock request whose reply the server may delay by hold.
@@ -94,11 +97,20 @@ func (c *contender) respond(err error) error {
 		return unlessUnknown(err)
 	}
 	k := c.known
-	record := lockRecord{ID: c.id, State: k.State, Token: k.Token, Lease: k.Lease, Reason: k.Reason, Epoch: k.Epoch}
+	record := lockRecord{ID: c.id, State: k.State, Token: k.Token, Lease: k.Lease, Reason: k.Reason, Epoch: k.Epoch, Hint: k.Hint}
 	if ttl, ok := api.ParseLeaseID(k.Lease); ok {
 		record.Valid = (c.renewed + ttl).Truncate(time.Millisecond).Seconds()
 	}
-	writeJSON(c.w, cmp.Or(lockStatuses[k.State], http.StatusBadGateway), record)
+	status := cmp.Or(lockStatuses[k.State], http.StatusBadGateway)
+	if k.State == api.LockWaiting {
+		status = c.waiting
+	}
+	if status == http.StatusServiceUnavailable {
+		record.Error = cmp.Or(k.Hint, "the wait ended without the lock; repeat the request with this id to keep your place")
+		record.Hint = ""
+		c.w.Header().Set("Retry-After", "1")
+	}
+	writeJSON(c.w, status, record)
 	return nil
 }
 
@@ -136,6 +148,12 @@ func (c *call) acquireLock() error {
 	if err != nil {
 		return err
 	}
+	// Only a caller that has limited its wait expects a successful status without the lock.
+	if c.query.Has("wait") {
+		l.waiting = http.StatusAccepted
+	} else if !q.Try {
+		l.waiting = http.StatusServiceUnavailable
+	}
 	// The acquire must be answered even if the caller hangs up, so that it can be undone.
 	detached, cancel := context.WithCancel(context.WithoutCancel(c.ctx))
 	defer cancel()
@@ -154,13 +172,17 @@ func (c *call) acquireLock() error {
 	return l.respond(err)
 }
 
-// await renews a waiter's lease until its state changes, the time is up, or the server stops.
+// await renews a waiter's lease until its state changes, the time is up, or the server stops. A caller that has not limited
+// its wait also learns at once that the key holds data.
 func (c *contender) await(wait time.Duration) error {
 	ctx, cancel := context.WithTimeout(c.ctx, wait)
 	defer cancel()
 	defer context.AfterFunc(c.h.Stopping, cancel)()
 	ttl, _ := api.ParseLeaseID(c.known.Lease)
 	for c.known.State == api.LockWaiting && ctx.Err() == nil {
+		if c.known.Reason == api.LockReasonOccupied && !c.query.Has("wait") {
+			return nil
+		}
 		var err error
 		if hold := c.renewed + ttl/lockRenewalsPerTTL - time.Since(c.began); hold > 0 {
 			err = c.send(ctx, "WAIT", hold, api.LockWaitRequest{ID: c.id, Lease: c.known.Lease, Wait: min(hold, wait)})
@@ -191,5 +213,15 @@ func (c *call) releaseLock() error {
 	if err != nil {
 		return err
 	}
-	return l.respond(l.send(c.ctx, "RELEASE", 0, api.LockReleaseRequest{ID: l.id}))
+	q := api.LockReleaseRequest{ID: l.id, Final: c.query.Has("final")}
+	if text := c.query.Get("final"); text != "" && text != "true" {
+		return failf(http.StatusBadRequest, "final takes no value")
+	}
+	if text := c.query.Get("token"); c.query.Has("token") {
+		q.Token, err = strconv.ParseUint(text, 10, 64)
+		if err != nil || q.Token == 0 {
+			return failf(http.StatusBadRequest, "invalid token %q: use the number in the reply that granted the lock", text)
+		}
+	}
+	return l.respond(l.send(c.ctx, "RELEASE", 0, q))
 }

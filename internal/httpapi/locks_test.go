@@ -30,7 +30,8 @@ func TestLocks(t *testing.T) {
 	s.want(200, `"valid_seconds":3600`, "PUT "+lockPath+"a")
 	s.want(409, `"busy"`, "POST /v1/locks/B/job?try")
 	s.want(202, `"waiting"`, "POST "+lockPath+"b&ttl=1h&wait=10ms")
-	s.want(202, `"waiting"`, "PUT "+lockPath+"b")
+	s.want(409, `"waiting"`, "PUT "+lockPath+"b")
+	s.want(409, `"waiting"`, "POST "+lockPath+"b&try")
 	granted := make(chan http.Header)
 	go func() { granted <- s.want(200, `"token":5,`, "POST "+lockPath+"c&ttl=1h") }()
 	s.awaitListed(`"waiting":2`)
@@ -48,6 +49,39 @@ func TestLocks(t *testing.T) {
 	s.want(404, "", "POST /v1/locks/NOPE/job")
 	must(s.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "T", TTL: time.Hour}))
 	s.want(412, "TTL", "POST /v1/locks/T/job")
+}
+
+func TestWaitersLearnThatTheKeyHoldsData(t *testing.T) {
+	s := newSite(t, "")
+	s.want(200, "", "POST "+lockPath+"a&ttl=1h")
+	told := make(chan http.Header)
+	go func() { told <- s.want(503, "holds data", "POST "+lockPath+"b&ttl=10s") }()
+	s.awaitListed(`"waiting":1`)
+	s.want(200, "", txn(`put job "value":"paid"`))
+	s.want(200, "", "DELETE "+lockPath+"a")
+	if (<-told).Get("Retry-After") == "" {
+		t.Error("status 503 lacks Retry-After")
+	}
+	s.want(409, "holds data", "PUT "+lockPath+"b")
+	s.want(409, "holds data", "POST "+lockPath+"c&try")
+	s.want(202, "holds data", "POST "+lockPath+"c&wait=10ms")
+	s.want(200, "paid", "GET B/job")
+	s.want(200, "", txn("delete job"))
+	s.want(200, `"held"`, "PUT "+lockPath+"b")
+}
+
+func TestDelayedLockRequests(t *testing.T) {
+	s := newSite(t, "")
+	s.want(200, `"token":1,`, "POST "+lockPath+"a&ttl=1h")
+	s.want(200, "", "DELETE "+lockPath+"a&token=1")
+	s.want(200, `"token":3,`, "POST "+lockPath+"a&ttl=1h")
+	s.want(200, "", "DELETE "+lockPath+"a&token=1")
+	for _, query := range []string{"token=", "token=0", "final=false"} {
+		s.want(400, "", "DELETE "+lockPath+"a&"+query)
+	}
+	s.want(200, `"token":3,`, "PUT "+lockPath+"a")
+	s.want(200, "", "DELETE "+lockPath+"a&final")
+	s.want(410, "use a new one", "POST "+lockPath+"a")
 }
 
 func TestHangingUpLeavesTheQueue(t *testing.T) {

@@ -83,7 +83,7 @@ func (c *call) endpoints(resource, bucket string) []endpoint {
 	case resource == "locks" && c.key != "":
 		return []endpoint{
 			on(http.MethodPost, c.acquireLock, "id", "ttl", "wait", "try", "epoch"),
-			on(http.MethodPut, c.renewLock, "id"), on(http.MethodDelete, c.releaseLock, "id"),
+			on(http.MethodPut, c.renewLock, "id"), on(http.MethodDelete, c.releaseLock, "id", "token", "final"),
 		}
 	case resource == "txn" && c.key == "":
 		return []endpoint{on(http.MethodPost, c.transact, "message")}
