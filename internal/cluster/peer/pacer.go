@@ -18,6 +18,7 @@ const (
 // The outbox's lock guards it.
 type pacer struct {
 	window *window
+	burst  burst
 
 	// Offsets in the connection's bytes, without pings.
 	sent, pinged, confirmed int64
@@ -93,7 +94,7 @@ func (p *pacer) admit(buf []byte, start int, flow Flow, bound int) (_ []byte, er
 
 // confirm handles a pong, and appends the frames for which it makes room.
 func (p *pacer) confirm(buf []byte, echo probe, arrived time.Duration) []byte {
-	p.window.observe(echo, arrived, echo.offset-p.confirmed)
+	p.window.observe(echo, arrived, echo.offset-p.confirmed, &p.burst)
 	p.release(echo.offset)
 	return p.fill(buf)
 }

@@ -90,7 +90,9 @@ func newPair(t *testing.T, link simnet.Link) *pair {
 
 func (p *pair) shape(to simnet.Link) {
 	for i := range 2 {
-		p.network.Change(pairHosts[i], pairHosts[1-i], func(l *simnet.Link) { l.Rate, l.Delay, l.Jitter = to.Rate, to.Delay, to.Jitter })
+		p.network.Change(pairHosts[i], pairHosts[1-i], func(l *simnet.Link) {
+			l.Rate, l.Delay, l.Jitter, l.Loss = to.Rate, to.Delay, to.Jitter, to.Loss
+		})
 	}
 }
 
@@ -129,6 +131,8 @@ func (p *pair) load(t *testing.T, frameBytes int, period time.Duration) (rate in
 func TestBulkFillsTheLinkWithoutAQueue(t *testing.T) {
 	const ms = time.Millisecond
 	slow := simnet.Link{Rate: 1_250_000, Delay: 5 * ms}
+	narrow := simnet.Link{Rate: 250_000, Delay: 5 * ms}
+	lossy := simnet.Link{Rate: slow.Rate, Delay: slow.Delay, Loss: 0.0003}
 	unsteady := simnet.Link{Rate: 2_500_000, Delay: 10 * ms, Jitter: 10 * ms}
 	fast := simnet.Link{Rate: 100_000_000, Delay: ms}
 	for _, c := range []struct {
@@ -144,6 +148,9 @@ func TestBulkFillsTheLinkWithoutAQueue(t *testing.T) {
 		{"the rate rises", slow, fast, 64 << 10, 500 * ms, 20 * ms},
 		{"the rate falls", fast, slow, 64 << 10, 5 * time.Second, 25 * ms},
 		{"the path gets longer", slow, simnet.Link{Rate: 5_000_000, Delay: 50 * ms}, 64 << 10, 5 * time.Second, 150 * ms},
+		{"2 Mbit/s", slow, narrow, 64 << 10, 8 * time.Second, 80 * ms},
+		{"pauses end", simnet.Link{Rate: slow.Rate, Delay: slow.Delay, Loss: 0.05}, slow, 64 << 10, 8 * time.Second, 50 * ms},
+		{"rare pauses", lossy, lossy, 64 << 10, 20 * time.Second, 400 * ms},
 		{"jitter", unsteady, unsteady, 64 << 10, 5 * time.Second, 80 * ms},
 	} {
 		for senders := 1; senders <= 2; senders++ {
@@ -165,6 +172,71 @@ func TestBulkFillsTheLinkWithoutAQueue(t *testing.T) {
 			})
 		}
 	}
+}
+
+// send queues a large frame from the first server.
+func (p *pair) send(t *testing.T, bytes int) {
+	if err := p.servers[0].Send(2, LaneRaft, GroupFlow(1), kindLarge, func(b []byte) []byte { return append(b, make([]byte, bytes)...) }); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (p *pair) received() int {
+	m := p.meters[1]
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.bytes
+}
+
+func TestPausesDoNotCloseTheWindow(t *testing.T) {
+	const frameBytes = 4 << 10
+	for _, c := range []struct {
+		link      simnet.Link
+		perSecond int
+	}{
+		{simnet.Link{Loss: 0.1}, 60},
+		{simnet.Link{Loss: 0.02}, 60},
+		{simnet.Link{Loss: 0.02}, 400},
+		{simnet.Link{Loss: 0.05, Delay: 25 * time.Millisecond}, 100},
+		{simnet.Link{Loss: 0.05, Rate: 1_250_000}, 60},
+		{simnet.Link{Jitter: 80 * time.Millisecond}, 200},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newPair(t, simnet.Link{})
+			p.shape(c.link)
+			var worst time.Duration
+			every := time.Second / time.Duration(c.perSecond)
+			for sent := range 20 * c.perSecond {
+				worst = max(worst, time.Duration(sent-p.received()/frameBytes)*every)
+				p.send(t, frameBytes)
+				time.Sleep(every)
+			}
+			t.Logf("loss %g, jitter %s, %d frames/s: at most %s behind", c.link.Loss, c.link.Jitter, c.perSecond, worst)
+			if worst > 4*time.Second {
+				t.Error("requests would time out")
+			}
+		})
+	}
+}
+
+func TestLargeFramesCrossALongLinkInOneTrip(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const frames, frameBytes = 20, 900_000
+		link := simnet.Link{Rate: 50_000_000, Delay: 25 * time.Millisecond}
+		p := newPair(t, link)
+		began := time.Now()
+		for n := 1; n <= frames; n++ {
+			p.send(t, frameBytes)
+			for p.received() < n*frameBytes && time.Since(began) < time.Minute {
+				time.Sleep(time.Millisecond)
+			}
+			time.Sleep(link.Delay) // for the reply
+		}
+		unpaced := frames * (2*link.Delay + frameBytes*time.Second/time.Duration(link.Rate))
+		if took := time.Since(began); took > unpaced*115/100 {
+			t.Errorf("took %s, against %s without a window", took, unpaced)
+		}
+	})
 }
 
 // Each flow's frames arrive intact and in order, and none overtakes an urgent frame.

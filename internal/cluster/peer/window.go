@@ -28,6 +28,12 @@ const (
 	// rebaseAfter is the number of consecutive congested periods at windowMin after which the delay is attributed to
 	// the path, because this server's bytes cannot be its cause.
 	rebaseAfter = 3
+
+	// On a link that is long or pauses, the window is at least burstFactor times a burst of the last burstFor.
+	burstFactor = 4
+	burstFor    = time.Second
+	longFrom    = burstFactor * queueTarget // a round trip
+	pauseFrom   = 100 * time.Millisecond    // half of TCP's shortest retransmission timeout
 )
 
 // probe is the payload of a ping. The pong returns it, followed by the time of its arrival on the receiver's clock.
@@ -73,11 +79,30 @@ type window struct {
 	loadedAt  time.Duration // of the last sample with a load
 	shrunkTo  int64         // the size that the last congested period called for
 	shrunkAt  time.Duration
+	floor     int64 // see burstFactor
+	floorAt   time.Duration
 
 	// The current run of samples above the target.
 	highSince time.Duration
 	lowest    time.Duration // its shortest queue; 0 if there is no run
 	futile    int           // see rebaseAfter
+}
+
+// burst counts the bytes of one connection that reached the peer almost at once. A narrow link spaces its bytes out, so
+// a large burst shows that they were delayed by distance or by a pause, which a smaller window would not shorten.
+type burst struct {
+	began time.Duration // on the receiver's clock
+	bytes int64
+}
+
+// add records the arrival of a ping. The bytes before a burst's first ping do not count, because they may have taken
+// any time.
+func (b *burst) add(arrived time.Duration, bytes int64, span time.Duration) {
+	if arrived-b.began > span {
+		*b = burst{began: arrived}
+	} else {
+		b.bytes += bytes
+	}
 }
 
 // baseline estimates a delay without any queue.
@@ -109,11 +134,11 @@ func (w *window) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.bytes.Store(windowInitial)
-	w.measured, w.lowest, w.futile = false, 0, 0
+	w.measured, w.lowest, w.futile, w.floor = false, 0, 0, 0
 }
 
-// observe adjusts the window to a pong, which has confirmed that many more bytes.
-func (w *window) observe(p probe, arrived time.Duration, confirmed int64) {
+// observe adjusts the window to a pong, which has confirmed that many more bytes. b belongs to its connection.
+func (w *window) observe(p probe, arrived time.Duration, confirmed int64, b *burst) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now, size := w.now(), w.size()
@@ -128,6 +153,7 @@ func (w *window) observe(p probe, arrived time.Duration, confirmed int64) {
 		w.jitter += (min(both, outlier) - w.jitter) / 8
 		w.lowest = 0
 	}
+	b.add(arrived, confirmed, max(queueTarget, w.roundTrip.delay/burstFactor))
 	if p.load == 0 {
 		return
 	}
@@ -151,6 +177,13 @@ func (w *window) observe(p probe, arrived time.Duration, confirmed int64) {
 			w.shrink(now, rtt-queue, target/2)
 		}
 	}
+	if now-w.floorAt > burstFor {
+		w.floor = 0
+	}
+	if floor := min(burstFactor*b.bytes, windowMax); floor >= w.floor && (both >= pauseFrom || w.roundTrip.delay >= longFrom) {
+		w.floor, w.floorAt = floor, now
+	}
+	w.bytes.Store(max(w.size(), w.floor))
 }
 
 // target returns the acceptable time in queues.
