@@ -48,6 +48,7 @@ func levelTag(l slog.Level) (tag, color string) {
 type Logger struct {
 	*slog.Logger
 	level slog.LevelVar
+	queue queue
 	out   io.WriteCloser // what Reopen and Close act upon; nil for standard error
 }
 
@@ -55,6 +56,7 @@ type Logger struct {
 func New(c config.Log) (*Logger, error) {
 	l := new(Logger)
 	l.SetLevel(c)
+	l.queue.onDropped = func(n int) { l.Warn("Dropped log entries, because the log's output was stalled", "entries", n) }
 	var h slog.Handler
 	switch {
 	case c.Syslog || c.RemoteSyslog != "":
@@ -62,15 +64,19 @@ func New(c config.Log) (*Logger, error) {
 		if err != nil {
 			return nil, err
 		}
-		l.out, h = s, &textHandler{write: write, level: &l.level}
+		queued := func(r *slog.Record, text string) error {
+			l.queue.do(len(text), func() { _ = write(r, text) })
+			return nil
+		}
+		l.out, h = s, &textHandler{write: queued, level: &l.level}
 	case c.File != "":
 		f, err := openLogFile(c.File, c.FileSizeLimit, c.FileMaxNum)
 		if err != nil {
 			return nil, err
 		}
-		l.out, h = f, newHandler(f, c, &l.level, false)
+		l.out, h = f, newHandler(queuedWriter{&l.queue, f}, c, &l.level, false)
 	default:
-		h = newHandler(os.Stderr, c, &l.level, term.IsTerminal(int(os.Stderr.Fd())))
+		h = newHandler(queuedWriter{&l.queue, os.Stderr}, c, &l.level, term.IsTerminal(int(os.Stderr.Fd())))
 	}
 	l.Logger = slog.New(h)
 	return l, nil
@@ -98,6 +104,7 @@ func (l *Logger) Reopen() error {
 
 // Close ends the log.
 func (l *Logger) Close() error {
+	l.queue.flush()
 	if l.out == nil {
 		return nil
 	}

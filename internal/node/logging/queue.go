@@ -1,0 +1,106 @@
+package logging
+
+import (
+	"bytes"
+	"io"
+	"sync"
+	"time"
+)
+
+const (
+	// patience is how long a caller waits for its entry to be written.
+	patience = 100 * time.Millisecond
+	// backlogBytesMax bounds the entries that wait for a stalled output.
+	backlogBytesMax = 4 << 20
+)
+
+// queue keeps a stalled output from blocking the server. The log often shares a disk with the data, and the goroutines
+// that detect and report its stall write log entries. While the output works, an entry is written before its call
+// returns, so a crash loses none.
+type queue struct {
+	onDropped func(entries int) // called when the output works again
+
+	mu      sync.Mutex
+	writes  []func()
+	bytes   int
+	dropped int
+	stalled bool          // a caller has run out of patience, so none waits until the backlog is written
+	drained chan struct{} // closed when the writing goroutine ends; nil if there is none
+}
+
+// do calls write, which writes an entry of the given size, after all earlier ones.
+func (q *queue) do(size int, write func()) {
+	written := q.add(size, write)
+	if written == nil {
+		return
+	}
+	select {
+	case <-written:
+	case <-time.After(patience):
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.stalled = q.drained != nil
+	}
+}
+
+// add returns a channel that is closed after the write, or nil if the caller should not wait.
+func (q *queue) add(size int, write func()) <-chan struct{} {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.stalled && q.bytes > backlogBytesMax {
+		q.dropped++
+		return nil
+	}
+	written := make(chan struct{})
+	q.bytes += size
+	q.writes = append(q.writes, write, func() { close(written) })
+	if q.drained == nil {
+		q.drained = make(chan struct{})
+		go q.drain()
+	}
+	if q.stalled {
+		return nil
+	}
+	return written
+}
+
+func (q *queue) drain() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for len(q.writes) > 0 {
+		writes, dropped := q.writes, q.dropped
+		q.writes, q.bytes, q.dropped = nil, 0, 0
+		q.mu.Unlock()
+		if dropped > 0 {
+			q.onDropped(dropped)
+		}
+		for _, write := range writes {
+			write()
+		}
+		q.mu.Lock()
+	}
+	close(q.drained)
+	q.drained, q.stalled = nil, false
+}
+
+// flush waits until the backlog is written.
+func (q *queue) flush() {
+	q.mu.Lock()
+	drained := q.drained
+	q.mu.Unlock()
+	if drained != nil {
+		<-drained
+	}
+}
+
+// queuedWriter writes through a queue. It discards errors, as slog.Logger does.
+type queuedWriter struct {
+	queue *queue
+	w     io.Writer
+}
+
+func (w queuedWriter) Write(entry []byte) (int, error) {
+	entry = bytes.Clone(entry)
+	w.queue.do(len(entry), func() { _, _ = w.w.Write(entry) })
+	return len(entry), nil
+}
