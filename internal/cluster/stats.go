@@ -40,9 +40,7 @@ func (c *Cluster) Stats() Stats {
 	if c.Meta() != nil { // The log is opened before the meta group, and a server that has not joined has neither.
 		f.Log = c.Log.Stats()
 	}
-	if du, err := c.opts.FS.GetDiskUsage(c.opts.Dir); err == nil {
-		f.DiskSize, f.DiskFree = int64(du.TotalBytes), int64(du.AvailBytes)
-	}
+	f.DiskSize, f.DiskFree = c.upkeep.room.DiskBytes(), c.upkeep.room.DiskFreeBytes()
 	for _, g := range c.groups() {
 		r := g.rep.Load()
 		if r == nil {

@@ -57,6 +57,7 @@ type Ledger struct {
 	full    atomic.Bool // at the last count
 	tight   atomic.Bool
 	size    atomic.Int64
+	free    atomic.Int64
 	dirty   atomic.Int64
 	low     chan struct{}
 	ballast ballast
@@ -72,7 +73,10 @@ func NewLedger(o Options) *Ledger {
 }
 
 // Open finds the files that an earlier run created to reserve disk space. Call it before Count and Relieve.
-func (l *Ledger) Open(now time.Time) error { return l.ballast.open(l.opts.FS, l.opts.Dir, now) }
+func (l *Ledger) Open(now time.Time) error {
+	l.usage()
+	return l.ballast.open(l.opts.FS, l.opts.Dir, now)
+}
 
 // Admit charges a write that this server handles as leader, and reports whether it fits.
 func (l *Ledger) Admit(storage api.StorageKind, bytes int64) bool {
@@ -115,6 +119,9 @@ func (l *Ledger) Tight() bool { return l.tight.Load() || l.Full() || l.opts.Stor
 
 // DiskBytes is the size of the whole disk, 0 if unknown.
 func (l *Ledger) DiskBytes() int64 { return l.size.Load() }
+
+// DiskFreeBytes is the free space of the disk at the last measurement.
+func (l *Ledger) DiskFreeBytes() int64 { return l.free.Load() }
 
 // Count measures the stored bytes and the free disk space, and corrects the ledger's estimates. Measuring requires a
 // scan of all streams. Unless thorough is set, Count skips a scan that is unlikely to change which writes are admitted.
@@ -159,7 +166,6 @@ func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
 		l.appends.Store(unlimited)
 		return nil
 	}
-	l.size.Store(size)
 	if thorough || !l.hasAmpleSpace(free) {
 		l.dirty.Store(l.opts.Stores.Dirty())
 	}
@@ -202,9 +208,16 @@ func (l *Ledger) Relieve(now time.Time) error {
 	return err
 }
 
+// usage measures the disk, and records the result for callers that must not wait for a stalled one.
 func (l *Ledger) usage() (free, size int64, ok bool) {
 	du, err := l.opts.FS.GetDiskUsage(l.opts.Dir)
-	return int64(min(du.AvailBytes, math.MaxInt64)), int64(min(du.TotalBytes, math.MaxInt64)), err == nil
+	if err != nil {
+		return 0, 0, false
+	}
+	free, size = int64(min(du.AvailBytes, math.MaxInt64)), int64(min(du.TotalBytes, math.MaxInt64))
+	l.free.Store(free)
+	l.size.Store(size)
+	return free, size, true
 }
 
 func (l *Ledger) hasAmpleSpace(free int64) bool { return free >= ampleBytes+l.dirty.Load() }
