@@ -4,18 +4,8 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 )
-
-// CPUTime returns the CPU time that the process has used.
-func CPUTime() time.Duration {
-	var r syscall.Rusage
-	if syscall.Getrusage(syscall.RUSAGE_SELF, &r) != nil {
-		return 0
-	}
-	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
-}
 
 // resources returns the processor time used so far and the resident memory in bytes.
 func resources() (used time.Duration, mem int64) {
