@@ -41,7 +41,7 @@ const policy = `
 	sys/rawio < cluster/peer, server, broker/leaf;
 	sys/preauth < cluster/peer, server, broker/leaf;
 	sys/bufpool < storage/filelog, cluster/peer, server;
-	cluster/transfer, sys/disk, sys/uptime < cluster;
+	cluster/transfer, sys/cpu, sys/disk, sys/uptime < cluster;
 	sys/disk, sys/descriptors < node;
 
 	# State and replication. replica declares what a machine is; stream and meta are machines.

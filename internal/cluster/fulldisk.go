@@ -95,6 +95,7 @@ func (c *Cluster) shedLeadership() {
 			continue
 		}
 		voters := slices.DeleteFunc(g.votersWithSpace(&st), func(id uint64) bool { return !st.CaughtUp(id) || g.stateless.has(id) })
+		voters = g.nearest(voters)
 		if len(voters) > 0 {
 			to := voters[uint64(g.id)%uint64(len(voters))] // Spread the groups over the other servers.
 			g.shard.Call(func() { r.Transfer(to) })

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -14,8 +15,8 @@ import (
 // handOverFor is how long a change of leader may take before it is called failed.
 const handOverFor = 2 * time.Second
 
-// StepDown hands the stream's lead to another member: the preferred server, or with "" the one that is
-// most up to date. It must be called where the leader is. done is called when another leads; a stream
+// StepDown hands the stream's lead to another member: the preferred server, or with "" a near one that is
+// up to date. It must be called where the leader is. done is called when another leads; a stream
 // of one replica stays where it is.
 func (s *Stream) StepDown(preferred string, done func(error)) { transferLead(s.group, preferred, done) }
 
@@ -74,8 +75,7 @@ func (t *leaderTransfer) awaitSuccessor() (uint64, error) {
 
 // successor finds the member that is to lead next.
 func (t *leaderTransfer) successor(st *replica.Status) (uint64, error) {
-	var best uint64
-	var match uint64
+	var candidates []replica.Member
 	known := false
 	for _, m := range t.members() {
 		name := t.c.PeerName(m.Server)
@@ -96,17 +96,22 @@ func (t *leaderTransfer) successor(st *replica.Status) (uint64, error) {
 		if t.preferred == "" && !t.c.view().KeepsUp(m.Server) {
 			continue
 		}
-		if best == 0 || st.Members[i].Match > match {
-			best, match = m.ID, st.Members[i].Match
-		}
+		candidates = append(candidates, st.Members[i])
 	}
 	switch {
 	case !known && t.preferred != "":
 		return 0, api.ErrNoPeers.With(fmt.Sprintf("preferred server %q not known", t.preferred))
-	case best == 0:
+	case len(candidates) == 0:
 		return 0, errNoSuccessor
 	}
-	return best, nil
+	slices.SortStableFunc(candidates, func(a, b replica.Member) int { return cmp.Compare(b.Match, a.Match) })
+	var current []uint64
+	for i, m := range candidates {
+		if i == 0 || st.CaughtUp(m.ID) {
+			current = append(current, m.ID)
+		}
+	}
+	return t.nearest(current)[0], nil
 }
 
 // awaitLeader waits until another member leads.

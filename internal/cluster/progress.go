@@ -3,27 +3,63 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/progress"
+	"github.com/cleatkv/cleat/internal/sys/cpu"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
+// cpuLimitEvery is the number of rounds after which the CPU limit is read again, because a container can be resized.
+const cpuLimitEvery = 16
+
 // trackProgress keeps the progress.View current, and acts on it.
 func (c *Cluster) trackProgress() {
-	for range loop.Every(c.Ctx, progress.Interval, nil) {
-		o := progress.Observation{Paused: c.upkeep.room.AppendsPaused()}
+	var cores float64
+	last := time.Now()
+	for round := range loop.Every(c.Ctx, progress.Interval, nil) {
+		o := progress.Observation{Paused: c.upkeep.room.AppendsPaused(), LowSpace: c.upkeep.room.Tight()}
 		if c.opts.CPUTime != nil && c.Clustered() {
-			o.CPU = c.opts.CPUTime()
+			woken := time.Now()
+			runtime.Gosched() // A timer's goroutine skips the run queue in which requests wait.
+			wait := max(woken.Sub(last)-progress.Interval, 0) + time.Since(woken)
+			last = woken
+			if round%cpuLimitEvery == 0 {
+				cores = cpu.Limit()
+			}
+			o.CPU = progress.CPU{Time: c.opts.CPUTime(), Cores: cores, Wait: wait}
+		}
+		var marks map[uint64][]byte
+		if c.Clustered() {
+			o.Followers, marks = c.appliedPositions()
 		}
 		before := c.view()
-		v := c.vitals.update(o)
-		if v.Own.Sidelined || len(v.Cut) > 0 {
-			c.yieldLeadership(v)
-		}
+		v := c.vitals.update(o, marks)
+		c.yieldLeadership(v)
 		c.logProgress(before, v)
 	}
+}
+
+// appliedPositions returns the local followers of the active streams, and the encoded marks that the local leaders owe
+// each server.
+func (c *Cluster) appliedPositions() (followers []progress.Follower, marks map[uint64][]byte) {
+	marks = make(map[uint64][]byte)
+	for _, s := range c.Streams() {
+		st := s.status()
+		mark := progress.Mark{Group: uint64(s.id), Index: st.Applied}
+		switch {
+		case st.Quiesced, st.Leader == 0, st.LogOnly:
+		case !st.Leading:
+			followers = append(followers, progress.Follower{Mark: mark, Joining: s.health.catchUp.done.Load() != s.rep.Load()})
+		case len(st.Members) > 1:
+			for _, m := range s.members() {
+				marks[m.Server] = mark.Append(marks[m.Server])
+			}
+		}
+	}
+	return followers, marks
 }
 
 func (c *Cluster) view() *progress.View { return c.vitals.view.Load() }
@@ -35,7 +71,9 @@ func (c *Cluster) Progress() progress.Server {
 		return progress.Server{Isolated: len(c.StoragePeers()) == 0}
 	}
 	v := c.view()
-	p := progress.Server{Fault: v.Own.Fault, Sidelined: v.Own.Sidelined, Partitioned: len(v.Cut) > 0}
+	p := progress.Server{
+		Fault: v.Own.Fault, Sidelined: v.Own.Sidelined, Recovering: v.Recovering, Lags: len(v.Lags) > 0, Partitioned: len(v.Cut) > 0,
+	}
 	if m := c.Meta(); m != nil && c.Clustered() {
 		var servers []uint64
 		for _, s := range m.Servers() {
@@ -72,7 +110,7 @@ func (g *group) Progress() progress.Replica {
 			return progress.Current
 		}
 	case leader != 0 && reaches(leader):
-		return v.Follower(leader)
+		return v.Follower(uint64(g.id), leader)
 	}
 	return v.WithoutLeader(routed{g}.Servers())
 }
@@ -85,45 +123,6 @@ func (s *Stream) PrefersLeader() bool {
 	}
 	p := s.Progress()
 	return p == progress.Delayed || p == progress.Behind
-}
-
-// yieldLeadership transfers each group that this server leads to a voter that is demonstrably better off.
-func (c *Cluster) yieldLeadership(v *progress.View) {
-	for _, g := range c.groups() {
-		r := g.rep.Load()
-		if r == nil || r.Status().Leader != r.ID() {
-			continue
-		}
-		st := r.Status()
-		better := slices.DeleteFunc(slices.Clone(st.Conf.GetVoters()), func(id uint64) bool {
-			return id == r.ID() || !st.CaughtUp(id) || !v.Own.Sidelined && !v.BetterConnected(g.server(id)) || !g.electable(id)
-		})
-		if len(better) > 0 {
-			g.shard.Call(func() { r.Yield(better) })
-		}
-	}
-}
-
-// mayLead reports whether a member would keep the group's leadership if this server transferred it there.
-func (g *group) mayLead(member uint64) bool {
-	server := g.server(member)
-	return !g.stateless.has(member) && !g.c.full.has(server) && g.c.view().MayLead(server)
-}
-
-// electable reports whether a member may lead and would win its election. Votes need an fsync, so a transfer among
-// stalled disks would replace a leader that still serves reads and renews leases with none.
-func (g *group) electable(member uint64) bool {
-	if !g.mayLead(member) {
-		return false
-	}
-	v, to, conf := g.c.view(), g.server(member), g.status().Conf
-	_, known := v.Peers[to]
-	votes := func(voter uint64) bool {
-		server := g.server(voter)
-		return g.c.vitals.justSynced(server) && (!known || v.Reaches(to, server))
-	}
-	outgoing := conf.GetVotersOutgoing()
-	return progress.Majority(conf.GetVoters(), votes) && (len(outgoing) == 0 || progress.Majority(outgoing, votes)) && votes(member)
 }
 
 // Impairment describes why this server is not keeping up, or returns nil.
@@ -139,6 +138,8 @@ func (c *Cluster) Impairment() error {
 		return fmt.Errorf("the disk of %s is much slower than those of the other servers: an fsync takes %s", c.opts.Dir, own.Sync.Round(time.Millisecond))
 	case own.Fault == progress.Frozen:
 		return errHung
+	case own.Fault == progress.Lagging:
+		return errors.New("the server's replicas are falling behind their leaders; check its network bandwidth, its disk and its CPU limit")
 	}
 	return errors.New("the server answers its peers late; check its CPU limit, the load on its host, and its network for packet loss")
 }

@@ -23,11 +23,14 @@ const (
 	vitalsPong          // | the ping's time 8 |
 	vitalsSync          // asks for an fsync
 	vitalsSynced        // that fsync has completed
+	vitalsMarks         // | progress.Mark ... |
 )
 
 const (
 	// proofFor is how long a requested fsync proves that a server can vote.
 	proofFor = 500 * time.Millisecond
+	// backlogFrom is the number of unsent bytes from which a link counts as full.
+	backlogFrom = 32 << 10
 	// stallMax is how long an fsync may take before the server reports itself unhealthy.
 	stallMax = 3 * time.Second
 )
@@ -68,18 +71,19 @@ func (v *vitals) send(server uint64, frame ...byte) {
 	v.peers.SendBytes(server, peer.LaneRaft, peer.KindVitals, frame)
 }
 
-// update completes an observation, publishes the resulting view, and pings the peers with it.
-func (v *vitals) update(o progress.Observation) *progress.View {
+// update completes an observation, publishes the resulting view, and pings the peers with it. It also sends each
+// peer its marks.
+func (v *vitals) update(o progress.Observation, marks map[uint64][]byte) *progress.View {
 	self, log, traffic := v.host.ServerID(), v.host.Log.Stats(), v.peers.PeerTraffic()
 	o.Frozen = v.peers.Hung()
-	o.Disk = progress.Disk{Syncs: log.Batches, Time: log.Time, LargeTime: log.LargeTime, Pending: v.host.Log.SyncAge()}
+	o.Disk = progress.Disk{Syncs: log.Batches, Time: log.Time, Bytes: log.Bytes, Pending: v.host.Log.SyncAge()}
 	if v.host.Log.NoSpace() { // A write that waits for space says nothing about the disk's speed; see fullDisks.
 		o.Paused, o.Disk.Pending = o.Paused || o.Disk.Pending > time.Second, 0
 	}
 	for _, s := range v.host.Meta().Servers() {
 		if t := traffic[s.ID]; s.ID != self {
 			o.Peers = append(o.Peers, progress.Peer{
-				Server: s.ID, Responsive: v.peers.Responsive(s.ID), Reports: v.supportedBy(s.ID), Bytes: t.InBytes + t.OutBytes,
+				Server: s.ID, Responsive: v.peers.Responsive(s.ID), Reports: v.supportedBy(s.ID), Full: t.Pending >= backlogFrom,
 			})
 		}
 	}
@@ -94,8 +98,12 @@ func (v *vitals) update(o progress.Observation) *progress.View {
 	}
 	ping := view.Own.Append(binary.LittleEndian.AppendUint64([]byte{vitalsPing}, uint64(now.Sub(v.epoch))))
 	for _, p := range o.Peers {
-		if p.Reports {
-			v.send(p.Server, ping...)
+		if !p.Reports {
+			continue
+		}
+		v.send(p.Server, ping...)
+		if m := marks[p.Server]; m != nil {
+			v.send(p.Server, append([]byte{vitalsMarks}, m...)...)
 		}
 	}
 	return view
@@ -126,6 +134,14 @@ func (v *vitals) receive(from uint64, frame []byte) error {
 		v.probeDisk(from)
 	case vitalsSynced:
 		v.noteProof(from)
+	case vitalsMarks:
+		marks, err := progress.DecodeMarks(frame[1:])
+		if err != nil {
+			return err
+		}
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		v.tracker.Marked(now, marks)
 	}
 	return nil
 }

@@ -160,17 +160,12 @@ func TestLossyLeaderIsSidelined(t *testing.T) {
 			})
 			time.Sleep(3 * time.Second)
 			lossy, began := w.leader(b), time.Now()
-			for _, h := range w.hosts {
-				w.wire.Change(lossy.address, h.address, func(l *simnet.Link) { l.Loss = 0.2 })
-				w.wire.Change(h.address, lossy.address, func(l *simnet.Link) { l.Loss = 0.2 })
-			}
+			lossy.changeLinks(func(l *simnet.Link) { l.Loss = 0.2 })
 			w.within(healTime, "only the lossy server is unready, and another one leads", func() error {
-				for _, h := range w.hosts {
-					if err := h.open().cluster.Serving(); (err != nil) != (h == lossy) || lossy.leads(b) {
-						return fmt.Errorf("the readiness of %s is %v", h.name, err)
-					}
+				if lossy.leads(b) {
+					return fmt.Errorf("%s leads", lossy.name)
 				}
-				return nil
+				return w.onlyUnready(lossy)
 			})
 			t.Logf("%d servers: sidelined after %s", n, time.Since(began))
 		})

@@ -1,7 +1,7 @@
 // Package progress decides whether a server, and a replica on it, is keeping up.
 //
-// Each server measures its disk and its links, and exchanges a Report with its peers. A Tracker turns these into a View,
-// which everything that reacts to slowness consults. The package reads no clock and does no I/O.
+// Each server measures its apply lag, its disk and its links, and exchanges a Report with its peers. A Tracker turns
+// these into a View, which everything that reacts to slowness consults. The package reads no clock and does no I/O.
 //
 // No safety rule depends on its verdicts. Identity, departure, quorum loss and resets depend on connectivity alone. See
 // docs/dev/adr/0067-judge-by-progress.md.
@@ -22,6 +22,7 @@ const (
 	DiskSlow          // fsyncs take much longer than on a majority
 	Sluggish          // it answers all peers late, because it lacks CPU time or loses packets
 	Frozen            // its Raft groups are blocked
+	Lagging           // a follower applies changes at less than half of its leader's pace
 )
 
 func (f Fault) String() string {
@@ -36,6 +37,8 @@ func (f Fault) String() string {
 		return "it answers late, from lack of CPU time or packet loss"
 	case Frozen:
 		return "its Raft groups are blocked"
+	case Lagging:
+		return "its replicas are falling behind"
 	}
 	return "see its log"
 }
@@ -47,6 +50,8 @@ func (f Fault) Halts() bool { return f == DiskStalled || f == Frozen }
 type Server struct {
 	Fault       Fault
 	Sidelined   bool // it has a fault and a majority has none, so its work should move
+	Recovering  bool // the fault's symptom has ended, so no more work should move
+	Lags        bool // a replica is Delayed or Behind because of its apply lag
 	Partitioned bool // it cannot reach a server that one of its peers reaches
 	Isolated    bool // it reaches no majority
 }
@@ -77,7 +82,12 @@ type View struct {
 	Peers map[uint64]Report // the recent reports; older releases send none
 	Cut   map[uint64]Cut    // by unreachable server
 
-	paused bool
+	Lags        map[uint64]time.Duration // the apply lag of each group that is Delayed or Behind because of it
+	Recovering  bool                     // see Server
+	RemoteSince time.Time                // since when a peer has been far enough away for CommitsSooner; zero if none is
+
+	paused  bool
+	lagging bool // a follower has the symptom of Lagging
 }
 
 // Cut is a broken link to a running server.
@@ -107,17 +117,19 @@ const inFlightMax = 64
 func (v *View) Follows(server, lag uint64) bool { return lag <= inFlightMax && v.KeepsUp(server) }
 
 // Prompt reports whether Follower returns Current for every leader.
-func (v *View) Prompt() bool { return !v.halted() && !v.Own.Sidelined && v.Own.Sync < delayedFrom }
+func (v *View) Prompt() bool {
+	return !v.halted() && !v.Own.Sidelined && v.Own.Sync < delayedFrom && len(v.Lags) == 0
+}
 
 func (v *View) halted() bool { return v.paused || v.Own.Pending > stalledAfter || v.Own.Fault.Halts() }
 
 // Follower returns the state of a local replica that is in contact with a leader on another server.
-func (v *View) Follower(leader uint64) Replica {
+func (v *View) Follower(group, leader uint64) Replica {
 	lead, known := v.Peers[leader]
 	switch {
-	case v.halted():
+	case v.halted(), v.Lags[group] >= lagBehind:
 		return Behind
-	case v.Own.Sidelined, known && v.Own.Measured && v.Own.Sync >= max(delayedFrom, diskFactor*lead.Sync):
+	case v.Own.Sidelined, v.Lags[group] >= lagDelayed, known && v.Own.Measured && v.Own.Sync >= max(delayedFrom, diskFactor*lead.Sync):
 		return Delayed
 	}
 	return Current

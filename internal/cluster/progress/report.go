@@ -14,13 +14,15 @@ type Report struct {
 	Sync      time.Duration // of a typical fsync
 	Latest    time.Duration // of the last ones; Sync is out of date on a disk that was idle
 	Pending   time.Duration // the age of the fsync in flight
+	SpareCPU  time.Duration // per second, up to the process's limit; 0 if unknown
 	Links     []Link        // to the members that it reaches
 }
 
 // Link is a working connection to a peer.
 type Link struct {
-	Server uint64
-	Delay  time.Duration // by how much the slower round trips exceed the fastest
+	Server    uint64
+	Delay     time.Duration // by how much the slower round trips exceed the fastest
+	RoundTrip time.Duration // the fastest; 0 if unknown
 }
 
 func (r Report) link(server uint64) (Link, bool) {
@@ -45,9 +47,10 @@ const (
 
 var le = binary.LittleEndian
 
-// Append encodes the report. A later release may add fields at the end.
+// Append encodes the report. Release 0.6 sends only the first row, and a later one may add fields at the end.
 //
 //	| fault 1 | flags 1 | sync 8 | latest 8 | pending 8 | links 2 | for each link: server 8, delay 8 |
+//	| spare CPU 8 | for each link: round trip 8 |
 func (r Report) Append(b []byte) []byte {
 	var flags byte
 	if r.Sidelined {
@@ -61,6 +64,10 @@ func (r Report) Append(b []byte) []byte {
 	b = le.AppendUint16(le.AppendUint64(b, uint64(r.Pending)), uint16(len(r.Links)))
 	for _, l := range r.Links {
 		b = le.AppendUint64(le.AppendUint64(b, l.Server), uint64(l.Delay))
+	}
+	b = le.AppendUint64(b, uint64(r.SpareCPU))
+	for _, l := range r.Links {
+		b = le.AppendUint64(b, uint64(l.RoundTrip))
 	}
 	return b
 }
@@ -80,7 +87,13 @@ func DecodeReport(b []byte) (Report, error) {
 	}
 	for i := range r.Links {
 		l := b[headBytes+i*linkBytes:]
-		r.Links[i] = Link{le.Uint64(l), time.Duration(le.Uint64(l[8:]))}
+		r.Links[i] = Link{Server: le.Uint64(l), Delay: time.Duration(le.Uint64(l[8:]))}
+	}
+	if rest := b[headBytes+len(r.Links)*linkBytes:]; len(rest) >= 8+8*len(r.Links) {
+		r.SpareCPU = time.Duration(le.Uint64(rest))
+		for i := range r.Links {
+			r.Links[i].RoundTrip = time.Duration(le.Uint64(rest[8+8*i:]))
+		}
 	}
 	return r, nil
 }

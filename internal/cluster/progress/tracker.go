@@ -11,22 +11,6 @@ import (
 const Interval = 170 * time.Millisecond
 
 const (
-	stalledAfter = time.Second // an fsync in flight
-
-	// A disk that takes diskFactor times as long as others delays reads from delayedFrom, and is a fault from slowFrom.
-	diskFactor  = 4
-	delayedFrom = 30 * time.Millisecond
-	slowFrom    = 250 * time.Millisecond
-
-	// A server is sluggish if its links have a delay of sluggishFrom, and linkFactor times that between the others.
-	linkFactor   = 8
-	sluggishFrom = 60 * time.Millisecond
-
-	// Load explains the delay of a link that carries this many bytes per second, and of a server that uses this much
-	// CPU time per second. Moving the load would only move the delay.
-	busyLinkBytes = 100 << 10
-	busyCPU       = 200 * time.Millisecond
-
 	// Time with a symptom adds to a score, up to scoreMax, and time without one subtracts from it. A fault begins at
 	// faultAfter and ends at zero.
 	faultAfter = 2 * time.Second
@@ -41,32 +25,37 @@ const (
 
 // Observation is a server's own measurements at one moment.
 type Observation struct {
-	Peers  []Peer // the other members
-	Disk   Disk
-	Paused bool          // the log takes no entries for lack of space
-	Frozen bool          // the Raft groups are blocked
-	CPU    time.Duration // used by the process so far
+	Peers     []Peer // the other members
+	Disk      Disk
+	Paused    bool // the log takes no entries for lack of space
+	Frozen    bool // the Raft groups are blocked
+	CPU       CPU
+	Followers []Follower
+	LowSpace  bool // followers may be held back for lack of disk space
 }
 
 // Peer is the connection to another member.
 type Peer struct {
 	Server     uint64
-	Responsive bool  // it is connected, and its Raft groups run
-	Reports    bool  // its release sends reports and answers pings
-	Bytes      int64 // exchanged so far
+	Responsive bool // it is connected, and its Raft groups run
+	Reports    bool // its release sends reports and answers pings
+	Full       bool // frames wait for room on the link
 }
 
 // Tracker accumulates the observations of one server. It is not safe for concurrent use.
 type Tracker struct {
 	peers   map[uint64]*peerState
 	disk    diskMeter
-	cpu     rate
+	cpu     cpuMeter
+	lags    map[uint64]*lagMeter // by group
+	remote  streak               // see View.RemoteSince
 	updated time.Time
 
-	score    time.Duration
-	fault    Fault
-	outdone  streak // a majority is in better shape
-	doubtful bool   // some server's disk may be slow or stalled
+	score     time.Duration
+	fault     Fault
+	sidelined bool
+	outdone   streak // a majority is in better shape
+	doubtful  bool   // some server's disk may be slow or stalled
 }
 
 type peerState struct {
@@ -77,7 +66,9 @@ type peerState struct {
 }
 
 // NewTracker returns a Tracker without observations.
-func NewTracker() *Tracker { return &Tracker{peers: make(map[uint64]*peerState)} }
+func NewTracker() *Tracker {
+	return &Tracker{peers: make(map[uint64]*peerState), lags: make(map[uint64]*lagMeter)}
+}
 
 func (t *Tracker) peer(server uint64) *peerState {
 	if t.peers[server] == nil {
@@ -97,6 +88,16 @@ func (t *Tracker) Answered(now time.Time, server uint64, roundTrip time.Duration
 	t.peer(server).link.observe(now, roundTrip)
 }
 
+// Marked records how far the leaders on a peer have applied their logs.
+func (t *Tracker) Marked(now time.Time, marks []Mark) {
+	for _, m := range marks {
+		if t.lags[m.Group] == nil {
+			t.lags[m.Group] = new(lagMeter)
+		}
+		t.lags[m.Group].mark(now, m.Index)
+	}
+}
+
 // WantsSync reports whether the server should fsync although it has nothing to write. An idle disk proves nothing, so
 // all servers exercise theirs while one is in doubt.
 func (t *Tracker) WantsSync(now time.Time) bool {
@@ -106,14 +107,23 @@ func (t *Tracker) WantsSync(now time.Time) bool {
 // Update returns the current view of the server self.
 func (t *Tracker) Update(now time.Time, self uint64, o Observation) *View {
 	t.disk.observe(now, o.Disk)
-	t.cpu.observe(now, int64(o.CPU))
+	t.cpu.observe(now, o.CPU)
+	passed := min(now.Sub(t.updated), faultAfter/2) // One pause of the process is no fault.
+	t.updated = now
 	v := &View{Self: self, Peers: make(map[uint64]Report, len(o.Peers)), paused: o.Paused}
-	v.Own = Report{Measured: now.Sub(t.disk.synced) < evidenceFor, Sync: t.disk.median(), Latest: t.disk.values[0], Pending: o.Disk.Pending}
+	v.Own = Report{
+		Measured: now.Sub(t.disk.synced) < evidenceFor, Sync: t.disk.median(), Latest: t.disk.latest(), Pending: o.Disk.Pending,
+		SpareCPU: max(time.Duration(o.CPU.Cores*float64(time.Second))-t.cpu.time.median(), 1),
+	}
 	t.addPeers(now, v, o.Peers)
 	t.addCuts(now, v, o.Peers)
-	t.updateFault(now, t.symptom(v, o))
-	v.Own.Fault = t.fault
-	v.Own.Sidelined = t.outdone.lasts(now, t.fault != None && outdone(v, o.Peers), sidelineAfter)
+	t.addLags(now, passed, v, o)
+
+	symptom, present := t.symptom(v, o)
+	t.updateFault(passed, symptom)
+	worse := t.outdone.lasts(now, t.fault != None && outdone(v, t.fault, o.Peers), sidelineAfter)
+	t.sidelined = worse && (present || t.sidelined)
+	v.Own.Fault, v.Own.Sidelined, v.Recovering = t.fault, t.sidelined, t.fault != None && !present
 
 	inDoubt := func(r Report) bool { return !r.sound() || max(r.Sync, r.Latest) >= slowFrom }
 	t.doubtful = len(o.Peers) > 0 && inDoubt(v.Own) ||
@@ -127,12 +137,37 @@ func (t *Tracker) addPeers(now time.Time, v *View, peers []Peer) {
 	})
 	for _, p := range peers {
 		s := t.peer(p.Server)
-		s.link.bytes.observe(now, p.Bytes)
+		if p.Full {
+			s.link.full = now
+		}
 		if now.Sub(s.reported) < evidenceFor {
 			v.Peers[p.Server] = s.report
 		}
 		if p.Responsive && (!p.Reports || now.Sub(s.link.answered) < silentAfter) {
-			v.Own.Links = append(v.Own.Links, Link{p.Server, s.link.median()})
+			v.Own.Links = append(v.Own.Links, Link{p.Server, s.link.delay.median(), s.link.roundTrip()})
+		}
+	}
+	t.remote.lasts(now, slices.ContainsFunc(v.Own.Links, func(l Link) bool { return l.RoundTrip >= remoteFrom }), 0)
+	v.RemoteSince = t.remote.since
+}
+
+func (t *Tracker) addLags(now time.Time, passed time.Duration, v *View, o Observation) {
+	maps.DeleteFunc(t.lags, func(_ uint64, m *lagMeter) bool { return now.Sub(m.marked) >= evidenceFor })
+	v.Lags = make(map[uint64]time.Duration)
+	for _, f := range o.Followers {
+		m := t.lags[f.Group]
+		if m == nil {
+			continue
+		}
+		m.observe(now, passed, f.Index)
+		if f.Joining || o.LowSpace || o.Paused || o.Frozen || o.Disk.Pending > stalledAfter {
+			m.deficit = 0 // These have their own verdicts, which must end with their cause.
+		}
+		if m.lag >= lagDelayed {
+			v.Lags[f.Group] = m.lag
+		}
+		if m.deficit >= deficitFrom {
+			v.lagging = true
 		}
 	}
 }
@@ -149,59 +184,28 @@ func (t *Tracker) addCuts(now time.Time, v *View, peers []Peer) {
 	}
 }
 
-// symptom returns the fault that the current measurements suggest.
-func (t *Tracker) symptom(v *View, o Observation) Fault {
-	fasterDisk := func(p Peer) bool {
-		r := v.Peers[p.Server]
-		return r.Measured && diskFactor*max(r.Sync, r.Latest) <= v.Own.Sync
-	}
-	switch {
-	case v.Own.Pending > stalledAfter:
-		return DiskStalled
-	case o.Frozen:
-		return Frozen
-	case v.Own.Sync >= slowFrom && majorityOfOthers(o.Peers, fasterDisk):
-		return DiskSlow
-	case t.cpu.perSecond < float64(busyCPU) && t.sluggish(v, o.Peers):
-		return Sluggish
-	}
-	return None
-}
-
-// sluggish reports whether a majority has much better links among itself than to this server. One bad link is not
-// enough, because either end may be the cause.
-func (t *Tracker) sluggish(v *View, peers []Peer) bool {
-	return majorityOfOthers(peers, func(p Peer) bool {
-		r := v.Peers[p.Server]
-		back, _ := r.link(v.Self)
-		delay := max(back.Delay, t.peer(p.Server).link.median())
-		better := func(l Link) bool { return l.Server != v.Self && linkFactor*l.Delay <= delay }
-		return delay >= sluggishFrom && slices.ContainsFunc(r.Links, better)
-	})
-}
-
-func (t *Tracker) updateFault(now time.Time, symptom Fault) {
-	passed := min(now.Sub(t.updated), faultAfter/2) // One pause of the process is no fault.
-	t.updated = now
+func (t *Tracker) updateFault(passed time.Duration, symptom Fault) {
 	if symptom == None {
-		if t.score = max(t.score-passed, 0); t.score == 0 {
+		t.score = max(t.score-passed, 0)
+		if t.score == 0 {
 			t.fault = None
 		}
 		return
 	}
 	// A very slow disk alternates between two symptoms. It keeps the worse one while its fsyncs are that long.
 	verySlow := t.fault == DiskStalled && symptom == DiskSlow && t.disk.median() > stalledAfter
-	if t.score = min(t.score+passed, scoreMax); t.score >= faultAfter && !verySlow {
+	t.score = min(t.score+passed, scoreMax)
+	if t.score >= faultAfter && !verySlow {
 		t.fault = symptom
 	}
 }
 
 // outdone reports whether a majority has no fault and a working disk. Every sidelined server has a fault, so they are
 // always a minority. A server of an older release is only assumed to be better than one that has halted.
-func outdone(v *View, peers []Peer) bool {
+func outdone(v *View, fault Fault, peers []Peer) bool {
 	return majorityOfOthers(peers, func(p Peer) bool {
 		if !p.Reports {
-			return p.Responsive && v.Own.Fault.Halts()
+			return p.Responsive && fault.Halts()
 		}
 		r := v.Peers[p.Server]
 		return r.Measured && r.sound()

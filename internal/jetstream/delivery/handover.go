@@ -9,12 +9,13 @@ import (
 
 const handOverEvery = 500 * time.Millisecond
 
-// handOver starts the failover of the local watchers that a running server cannot serve well: it is not keeping up, or a
-// broken link separates it from their clients.
+// handOver starts the failover of the local watchers that a running server cannot serve well: it or their replica is not
+// keeping up, or a broken link separates it from their clients.
 func (f *failover) handOver() {
 	defer panics.Contain(f.svc.opts.Logger, "handing over watchers")
 	p := f.cluster.Progress()
-	if !p.Sidelined && !p.Partitioned {
+	sidelined := p.Sidelined && !p.Recovering
+	if !sidelined && !p.Lags && !p.Partitioned {
 		return
 	}
 	f.mu.Lock()
@@ -25,7 +26,7 @@ func (f *failover) handOver() {
 		if w == nil || g.IsLeader() || !g.Progress().HasLeader() {
 			continue
 		}
-		if p.Sidelined || !c.set.interest(w[0].clientAddress(), "") {
+		if sidelined || p.Lags && !(watched{g}).Current() || p.Partitioned && !c.set.interest(w[0].clientAddress(), "") {
 			c.set.remove(c, consumer.EndLeader)
 		}
 	}

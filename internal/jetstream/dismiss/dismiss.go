@@ -197,7 +197,7 @@ func (s *Service) check(now time.Time) {
 	s.clock.Store(int64(now.Sub(s.epoch)))
 	s.announceEnded(now)
 	p := s.opts.Cluster.Progress()
-	s.drainClients(p.Sidelined, now)
+	s.drainClients(p, now)
 	o := s.trackOutage(p, now)
 	due, unregistered := s.review(o, now)
 	for _, conn := range unregistered {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 )
 
 // A sidelined server (see package progress) still serves requests by forwarding them, so it refuses none. It only
@@ -38,14 +39,16 @@ func (s *Service) noteRequester(d *drain, m *broker.Msg, cs *cluster.Stream) {
 
 // drainClients disconnects the requesters and watchers of streams that other servers lead, while this server is
 // sidelined. Clients with a session stay, because a reconnect could cost them their ephemeral keys.
-func (s *Service) drainClients(sidelined bool, now time.Time) {
+func (s *Service) drainClients(p progress.Server, now time.Time) {
 	d := s.drain.Load()
 	switch {
-	case !sidelined:
+	case !p.Sidelined:
 		s.drain.Store(nil)
 		return
 	case d == nil:
 		s.drain.Store(&drain{from: now.Add(drainAfter), requesters: make(map[*broker.Client]bool)})
+		return
+	case p.Recovering:
 		return
 	}
 	s.mu.Lock()

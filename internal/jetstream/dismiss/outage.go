@@ -77,7 +77,7 @@ func (s *Service) trackOutage(p progress.Server, now time.Time) *outage {
 
 // survey returns the current outage, or nil. before is its previous state, or nil.
 func (s *Service) survey(p progress.Server, before *outage, now time.Time) *outage {
-	if p == (progress.Server{}) {
+	if !p.Sidelined && !p.Partitioned && !p.Isolated {
 		return nil
 	}
 	o := &outage{began: now, leaderless: make(map[bucket]time.Time), isolated: p.Isolated, total: s.opts.Cluster.MessagesOnly()}
@@ -115,11 +115,12 @@ func (s *Service) survey(p progress.Server, before *outage, now time.Time) *outa
 // unservable reports whether this server cannot serve a stream for a reason that other servers may not share. cs is nil
 // for the meta group, whose changes a server must store before it can answer.
 func (s *Service) unservable(p progress.Server, cs *cluster.Stream) bool {
+	sidelined := p.Sidelined && !p.Recovering
 	if cs == nil {
-		return p.Isolated || p.Sidelined && p.Fault.Halts() || s.opts.Cluster.MetaProgress() == progress.Stranded
+		return p.Isolated || sidelined && p.Fault.Halts() || s.opts.Cluster.MetaProgress() == progress.Stranded
 	}
 	r := cs.Progress()
-	return r == progress.Stranded || r == progress.Leaderless && (p.Isolated || p.Sidelined)
+	return r == progress.Stranded || r == progress.Leaderless && (p.Isolated || sidelined)
 }
 
 // stranded holds the watches and sessions that an outage has interrupted. They are remembered apart from their
