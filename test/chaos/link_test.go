@@ -54,11 +54,11 @@ var badLinks = []badLink{
 	}},
 	{"300 ms each way to and from the leader", func(f *fleet, lead int) []int {
 		f.worsen(lead, true, true, process.Quality{Delay: 300 * time.Millisecond})
-		return f.others(lead) // A server that is this slow disconnects its clients.
+		return f.all()
 	}},
 	{"a second each way to and from a follower", func(f *fleet, lead int) []int {
 		f.worsen((lead+1)%3, true, true, process.Quality{Delay: time.Second})
-		return f.others((lead + 1) % 3)
+		return f.all()
 	}},
 	{"one part in twenty lost everywhere, 10 ms each way", func(f *fleet, lead int) []int {
 		for i := range f.servers {

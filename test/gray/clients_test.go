@@ -4,6 +4,7 @@ package gray
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -49,16 +51,19 @@ func buildPrograms(t *testing.T) string {
 }
 
 // clients has watchers, a lock holder and a requester on each server, and an elected leader and a registered service on
-// one of them.
+// one of them. The last server also takes a steady load.
 type clients struct {
 	watchers, holders []*process.Program
 	elected           *process.Program
 	requesters        []*requester
+	load              *load
 }
 
 func (c *cluster) startClients(t *testing.T, victim int) *clients {
 	run := func(server int, cmd *exec.Cmd) *process.Program {
-		cmd.Env = append(c.Env(""), "NATS_URL="+c.Servers[server].URL()) // It learns of the other servers from this one.
+		// The program learns of the other servers from this one.
+		url := fmt.Sprintf("tls://%s:%s@%s", process.App, process.Password, c.Servers[server].Addr)
+		cmd.Env = append(c.Env(process.App), "NATS_URL="+url, "SSL_CERT_FILE="+filepath.Join(c.Dir, "prod", "ca.pem"))
 		p := process.Background(t, cmd)
 		t.Cleanup(func() {
 			_ = p.Signal(syscall.SIGTERM) // It may have exited.
@@ -67,11 +72,11 @@ func (c *cluster) startClients(t *testing.T, victim int) *clients {
 		return p
 	}
 	program := func(name string) *exec.Cmd { return exec.Command(filepath.Join(c.programs, name), "host") }
-	all := &clients{elected: run(victim, program("leader"))}
+	all := &clients{elected: run(victim, program("leader")), load: startLoad(t, c.Servers[len(c.Servers)-1])}
 	run(victim, program("member")).AwaitLog(t, "registered")
 	for i, s := range c.Servers {
 		all.watchers = append(all.watchers, run(i, program("config")), run(i, program("watch")))
-		holder := run(i, c.Cleat("", "lock", "jobs", s.Name, "--", "sh", "-c", "echo holding; exec sleep 3600"))
+		holder := run(i, c.Cleat(process.App, "lock", "jobs", s.Name, "--", "sh", "-c", "echo holding; exec sleep 3600"))
 		holder.AwaitLog(t, "holding")
 		all.holders, all.requesters = append(all.holders, holder), append(all.requesters, startRequester(t, s))
 	}
@@ -87,6 +92,9 @@ func (c *clients) current() error {
 	js, value := c.requesters[len(c.requesters)-1].js, fmt.Sprint(time.Now().UnixNano())
 	if _, err := js.Publish(ctx, "$KV.fleet.web.version", []byte(value)); err != nil {
 		return err
+	}
+	if age := time.Since(*c.load.acknowledged.Load()); age > 2*time.Second {
+		return fmt.Errorf("the steady load is %s behind", age.Round(time.Second))
 	}
 	services, err := js.KeyValue(ctx, "services")
 	if err == nil {
@@ -125,7 +133,38 @@ func (c *clients) latency(rounds int) (worst time.Duration, err error) {
 	return worst, nil
 }
 
-// requester is a nats.go client with the manual's options. In each round, it puts and gets a key in two buckets.
+// connect returns a nats.go client with the manual's options.
+func connect(t *testing.T, s *process.Server) jetstream.JetStream {
+	js, err := jetstream.New(s.Connect(t, nats.MaxReconnects(-1), nats.PingInterval(2*time.Second)))
+	check(t, err)
+	return js
+}
+
+// load writes 0.5 MB/s to the bucket "events". It does not slow down when the cluster does.
+type load struct {
+	acknowledged atomic.Pointer[time.Time] // when the put that was acknowledged last had been sent
+}
+
+func startLoad(t *testing.T, s *process.Server) *load {
+	l, js, value := new(load), connect(t, s), make([]byte, 25_000)
+	_, _ = rand.Read(value)
+	l.acknowledged.Store(new(time.Now()))
+	repeat(t, func(ctx context.Context) {
+		var puts sync.WaitGroup
+		defer puts.Wait()
+		for n := range loop.Every(ctx, 50*time.Millisecond, nil) {
+			puts.Go(func() {
+				sent := time.Now()
+				if _, err := js.Publish(ctx, fmt.Sprint("$KV.events.", n%100), value); err == nil {
+					l.acknowledged.Store(&sent)
+				}
+			})
+		}
+	})
+	return l
+}
+
+// requester puts and gets a key in two buckets in each round.
 type requester struct {
 	js jetstream.JetStream
 
@@ -134,14 +173,9 @@ type requester struct {
 }
 
 func startRequester(t *testing.T, s *process.Server) *requester {
-	nc, err := nats.Connect(s.URL(), nats.MaxReconnects(-1), nats.PingInterval(2*time.Second))
-	check(t, err)
-	t.Cleanup(nc.Close)
-	r := new(requester)
-	r.js, err = jetstream.New(nc)
-	check(t, err)
+	r := &requester{js: connect(t, s)}
 	var buckets []jetstream.KeyValue
-	for _, name := range []string{"fleet", "orders"} {
+	for _, name := range []string{"events", "orders"} {
 		kv, err := r.js.KeyValue(t.Context(), name)
 		check(t, err)
 		buckets = append(buckets, kv)
@@ -158,7 +192,7 @@ func startRequester(t *testing.T, s *process.Server) *requester {
 		return err != nil
 	}
 	repeat(t, func(ctx context.Context) {
-		loop.Sleep(ctx, 50*time.Millisecond)
+		loop.Sleep(ctx, 100*time.Millisecond)
 		began := time.Now()
 		failed := slices.ContainsFunc(buckets, fails)
 		r.mu.Lock()

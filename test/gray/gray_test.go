@@ -4,12 +4,10 @@ package gray
 
 import (
 	"context"
-	"crypto/rand"
+	"errors"
 	"flag"
 	"fmt"
-	"os/exec"
-	"runtime"
-	"slices"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -22,14 +20,26 @@ import (
 	"github.com/cleatkv/cleat/test/wait"
 )
 
-var (
-	overloadFor = flag.Duration("for", 10*time.Minute, "how long TestOverload runs")
-	hogs        = flag.Int("hogs", 8*runtime.NumCPU(), "how many busy processes TestOverload starts")
-	slack       = flag.Duration("slack", 0, "added to the latency target, for a machine that is not idle")
+var released = flag.String("released", "", "a released build to test instead of this tree's")
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if *released != "" {
+		if err := os.Setenv("CLEAT_COMPAT_SERVER", *released+" server"); err != nil {
+			panic(err)
+		}
+	}
+	m.Run()
+}
+
+// The limits that docs/monitoring.md states under "Slow servers".
+const (
+	recoveryMax  = 15 * time.Second      // until every client works and is current; each fault lasts at least this long
+	slowdownMax  = 2                     // of requests after that
+	bulkDelayMax = 10 * time.Millisecond // for each request, while another bucket fills the links
 )
 
-// target is how soon every client must work and be current. Each fault lasts at least this long.
-const target = 15 * time.Second
+const requestsPerRound = 4 // see requester
 
 func check(t *testing.T, err error) {
 	t.Helper()
@@ -44,35 +54,33 @@ type cluster struct {
 	programs string
 }
 
-// everywhere lists the buckets with a replica on every server. The bucket "orders" has three.
-var everywhere = []string{"fleet", "jobs", "services", "files"}
+// start starts a cluster as "cleat init" configures it, with disks and links that can be made worse.
+func start(t *testing.T, servers int, programs string) *cluster {
+	c := &cluster{programs: programs}
+	c.Cluster = process.Start(t, process.Options{Servers: servers, Networked: true,
+		Prepare: func(s *process.Server) { c.disks = append(c.disks, mountDisk(t, s.Data())) }})
+	c.createBuckets(t)
+	return c
+}
 
-// reset waits until the cluster is healthy, recreates the buckets, and lets n0 lead them.
-func (c *cluster) reset(t *testing.T) {
-	for _, s := range c.Servers {
-		wait.For(t, s.Name+" to be healthy", func() error {
-			page, err := s.Get("/healthz?details=true")
-			if strings.Contains(page, "warnings") {
-				return fmt.Errorf("%s", page)
-			}
+// createBuckets creates "orders" with three replicas. The other buckets have one on every server, and the first server
+// leads them.
+func (c *cluster) createBuckets(t *testing.T) {
+	js, first := connect(t, c.Servers[0]), c.Servers[0].Name
+	defer js.Conn().Close()
+	create := func(name string, replicas int) {
+		wait.For(t, "bucket "+name, func() error {
+			_, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: name, Replicas: replicas})
 			return err
 		})
 	}
-	js, err := jetstream.New(c.Servers[0].Connect(t))
-	check(t, err)
-	for _, name := range append([]string{"orders"}, everywhere...) {
-		_ = js.DeleteKeyValue(t.Context(), name) // It does not exist at first.
-		wait.For(t, "bucket "+name, func() error {
-			if name == "orders" {
-				_, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: name, Replicas: 3})
-				return err
-			}
-			if _, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: name, Replicas: len(c.Servers)}); err != nil {
-				return err
-			}
+	create("orders", 3)
+	for _, name := range []string{"fleet", "jobs", "services", "files", "events"} {
+		create(name, len(c.Servers))
+		wait.For(t, "the leader of "+name, func() error {
 			s, err := js.Stream(t.Context(), "KV_"+name)
-			if err == nil && s.CachedInfo().Cluster.Leader != "n0" {
-				_, err = process.Output(c.Cleat("", "cluster", "step-down", name, "--to", "n0"))
+			if err == nil && s.CachedInfo().Cluster.Leader != first {
+				_, err = process.Output(c.Cleat(process.App, "cluster", "step-down", name, "--to", first))
 			}
 			return err
 		})
@@ -95,10 +103,10 @@ func (c *cluster) worsen(server int, q process.Quality) {
 }
 
 type fault struct {
-	name    string
-	inject  func(t *testing.T, c *cluster, victim int)
-	finding string        // what "cluster check" must say, with the victim's name
-	queuing time.Duration // latency that no move can avoid
+	name         string
+	inject       func(t *testing.T, c *cluster, victim int)
+	finding      string // what "cluster check" must say, with the victim's name
+	followerOnly bool
 }
 
 var faults = []fault{
@@ -114,13 +122,15 @@ var faults = []fault{
 	{name: "packet-loss", inject: func(_ *testing.T, c *cluster, victim int) { c.worsen(victim, process.Quality{Loss: 0.2}) }},
 	{name: "starved", inject: starve},
 	{name: "all-disks-stall", inject: stallAll},
-	{name: "bulk-load", inject: loadInBulk, queuing: 30 * time.Millisecond},
+	{name: "narrow-link", followerOnly: true, finding: "server %s is not healthy", inject: func(_ *testing.T, c *cluster, victim int) {
+		c.worsen(victim, process.Quality{Rate: 100_000})
+	}},
 }
 
 // starve lets a server run for a tenth of the time.
 func starve(t *testing.T, c *cluster, victim int) {
 	repeat(t, func(context.Context) {
-		_ = c.Servers[victim].Signal(syscall.SIGSTOP) // An exit fails the next reset.
+		_ = c.Servers[victim].Signal(syscall.SIGSTOP) // endure reports an exit.
 		time.Sleep(270 * time.Millisecond)
 		_ = c.Servers[victim].Signal(syscall.SIGCONT)
 		time.Sleep(30 * time.Millisecond)
@@ -134,58 +144,43 @@ func stallAll(t *testing.T, c *cluster, victim int) {
 	for _, d := range c.disks {
 		d.set(hung)
 	}
-	time.Sleep(target)
-	_, err := process.Output(c.Cleat("", "kv", "get", "fleet", "web.version"))
-	check(t, err)
+	time.Sleep(recoveryMax)
+	_, err := process.Output(c.Cleat(process.App, "kv", "get", "fleet", "web.version"))
+	if err != nil {
+		t.Error(err)
+	}
 	c.heal()
 }
 
-// loadInBulk fills links of 20 Mbit/s with one client's large values.
-func loadInBulk(t *testing.T, c *cluster, victim int) {
-	for i := range c.Servers {
-		c.worsen(i, process.Quality{Rate: 2_500_000})
-	}
-	js, err := jetstream.New(c.Servers[victim].Connect(t))
-	check(t, err)
-	value := make([]byte, 1_000_000)
-	_, _ = rand.Read(value)
-	for i := range 8 {
-		repeat(t, func(ctx context.Context) {
-			_, _ = js.Publish(ctx, fmt.Sprint("$KV.files.", i), value) // Only the other clients are judged.
-			time.Sleep(10 * time.Millisecond)
-		})
-	}
-}
+// roles names the victims by their index.
+var roles = []string{"leader", "follower"}
 
 func TestFaults(t *testing.T) {
 	effort.Long(t)
 	programs := buildPrograms(t)
 	for _, n := range []int{3, 5} {
-		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			c := &cluster{programs: programs}
-			c.Cluster = process.Start(t, process.Options{Servers: n, Profile: process.Anonymous, Networked: true,
-				Prepare: func(s *process.Server) { c.disks = append(c.disks, mountDisk(t, s.Data())) }})
-			for _, f := range faults {
-				for victim, role := range []string{"leader", "follower"} {
-					t.Run(f.name+"/"+role, func(t *testing.T) { c.endure(t, f, victim) })
+		for _, f := range faults {
+			for victim, role := range roles {
+				if victim > 0 || !f.followerOnly {
+					t.Run(fmt.Sprintf("%d/%s/%s", n, f.name, role), func(t *testing.T) { start(t, n, programs).endure(t, f, victim) })
 				}
 			}
-		})
+		}
 	}
 }
 
+// endure reports its measurements even if they miss the limits, so that releases can be compared.
 func (c *cluster) endure(t *testing.T, f fault, victim int) {
-	c.reset(t)
 	clients := c.startClients(t, victim)
 	before, err := clients.latency(15)
 	check(t, err)
-	limit := 2*before + f.queuing + *slack
+	limit := slowdownMax * before
 
 	defer c.heal()
-	end := time.Now().Add(target)
+	end := time.Now().Add(recoveryMax)
 	f.inject(t, c, victim)
 	injected := time.Now()
-	wait.For(t, "every client to work and be current", func() error {
+	recovered := wait.Poll(recoveryMax, func() error {
 		if took, err := clients.latency(3); err != nil || took > limit {
 			return fmt.Errorf("a round takes %s instead of %s (%v)", took, before, err)
 		}
@@ -194,57 +189,31 @@ func (c *cluster) endure(t *testing.T, f fault, victim int) {
 	recovery := time.Since(injected)
 	time.Sleep(time.Until(end))
 	after, err := clients.latency(15)
-	check(t, err)
-	check(t, clients.current())
+	err = errors.Join(recovered, err, clients.current())
 
 	lost := clients.lostLocks(t)
-	t.Logf("current after %.1f s; two puts and gets took %s before and %s afterward; %d of %d locks lost",
-		recovery.Seconds(), before.Round(100*time.Microsecond), after.Round(100*time.Microsecond), lost, len(c.Servers)+1)
-	if recovery > target || after > limit || lost > 0 {
-		t.Errorf("want at most %s, %s and no lost lock", target, limit)
+	t.Logf("result: recovered=%t after=%.1fs round=%s before=%s lost_locks=%d",
+		recovered == nil, recovery.Seconds(), formatRound(after), formatRound(before), lost)
+	if err != nil || recovery > recoveryMax || after > limit || lost > 0 {
+		t.Errorf("want recovery within %s, rounds within %s and no lost lock (%v)", recoveryMax, limit, err)
+	}
+	for i, s := range c.Servers {
+		if s.Exited() || i != victim && strings.Contains(s.Log(), "because this server is not keeping up") {
+			t.Errorf("%s has exited, or disconnected clients without a fault", s.Name)
+		}
 	}
 	if f.finding != "" {
-		out, _ := process.Output(c.Cleat("", "cluster", "check", "-s", c.Servers[2].URL())) // It exits with the severity.
+		out, _ := process.Output(c.Cleat(process.Admin, "cluster", "check", "-s", c.Servers[2].URL())) // It exits with the severity.
 		if !strings.Contains(out, fmt.Sprintf(f.finding, c.Servers[victim].Name)) || strings.Contains(out, "no leader") {
 			t.Errorf("cluster check does not name the cause:\n%s", out)
 		}
 	}
 }
 
-// An overloaded machine slows all servers, which is no reason to move anything.
-func TestOverload(t *testing.T) {
-	effort.Long(t)
-	c := &cluster{programs: buildPrograms(t)}
-	t.Setenv("CLEAT_REPLACE_AFTER", "30s")
-	c.Cluster = process.Start(t, process.Options{Servers: 5, Profile: process.Anonymous})
-	c.reset(t)
-	clients := c.startClients(t, 0)
-	replicas := func() (names []string) {
-		s, err := clients.requesters[0].js.Stream(t.Context(), "KV_orders")
-		check(t, err)
-		for _, r := range s.CachedInfo().Cluster.Replicas {
-			names = append(names, r.Name)
-		}
-		return slices.Sorted(slices.Values(append(names, s.CachedInfo().Cluster.Leader)))
+// formatRound formats a result of clients.latency.
+func formatRound(d time.Duration) string {
+	if d == 0 {
+		return "fails"
 	}
-	before := replicas()
-	var busy []*process.Program
-	for range *hogs {
-		busy = append(busy, process.Background(t, exec.Command("sh", "-c", "while :; do :; done")))
-	}
-	time.Sleep(*overloadFor)
-	for _, p := range busy {
-		p.Kill()
-	}
-	wait.For(t, "the clients", clients.current)
-	if after := replicas(); !slices.Equal(before, after) {
-		t.Errorf("the replicas moved from %v to %v", before, after)
-	}
-	for i, s := range c.Servers {
-		t.Logf("%s logged %d warnings about slow servers", s.Name, strings.Count(s.Log(), "Server is not keeping up"))
-		if clients.requesters[i].js.Conn().Stats().Reconnects > 0 || strings.Contains(s.Log(), "Disconnected clients") {
-			t.Errorf("clients of %s moved", s.Name)
-		}
-	}
-	t.Logf("%d locks lost", clients.lostLocks(t))
+	return d.Round(time.Millisecond).String()
 }
