@@ -50,35 +50,36 @@ func TestGuide(t *testing.T) {
 		if testing.Short() { // The production guide ends with rare procedures, which install every host four more times.
 			text, _, _ = bytes.Cut(text, []byte("\n## Rotate the certificate authority\n"))
 		}
-		blocks := parse(string(text))
-		if len(blocks) == 0 {
+		if len(parse(string(text))) == 0 {
 			continue
 		}
 		found++
-		read := func(t *testing.T, defaults bool) {
-			t.Parallel()
-			r := newReader(t)
-			if defaults {
-				r.useBucketDefaults()
-			}
-			if strings.Contains(string(text), "\nnats-server ") {
-				r.installReference()
-			}
-			if slices.ContainsFunc(blocks, usesHosts) {
-				r.installHosts()
-			}
-			for _, b := range r.withPython(blocks) {
-				r.follow(b)
-			}
-		}
 		name := strings.TrimSuffix(filepath.Base(path), ".md")
-		t.Run(name, func(t *testing.T) { read(t, false) })
+		t.Run(name, func(t *testing.T) { readPage(t, string(text), false) })
 		if strings.Contains(string(text), "\ncleat server\n") && (!testing.Short() || name == "keys" || name == "undo") {
-			t.Run(name+" with defaults", func(t *testing.T) { read(t, true) })
+			t.Run(name+" with defaults", func(t *testing.T) { readPage(t, string(text), true) })
 		}
 	}
 	if found < 5 {
 		t.Errorf("only %d pages have commands", found)
+	}
+}
+
+// readPage runs the commands of a page, optionally with the bucket defaults of "cleat init".
+func readPage(t *testing.T, text string, defaults bool) {
+	t.Parallel()
+	r, blocks := newReader(t), parse(text)
+	if defaults {
+		r.useBucketDefaults()
+	}
+	if strings.Contains(text, "\nnats-server ") {
+		r.installReference()
+	}
+	if slices.ContainsFunc(blocks, usesHosts) {
+		r.installHosts()
+	}
+	for _, b := range r.withPython(blocks) {
+		r.follow(b)
 	}
 }
 

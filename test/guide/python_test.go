@@ -4,6 +4,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"testing"
 )
 
 // withPython omits the Python commands and their output if nats-py is not installed, so that the rest of the page is
@@ -16,7 +17,7 @@ func (r *reader) withPython(blocks []block) []block {
 	if exec.Command("python3", "-c", "import nats.js").Run() == nil {
 		return blocks
 	}
-	r.t.Log("the Python example is not tested because nats-py is missing; run: pip install nats-py")
+	r.t.Run("python", func(t *testing.T) { t.Skip("nats-py is missing; run: pip install nats-py") })
 	var rest []block
 	for i, b := range blocks {
 		isOutput := b.language == "output" && i > 0 && isPython(blocks[i-1])

@@ -1,0 +1,49 @@
+package guide
+
+import (
+	"os/exec"
+	"path"
+	"strings"
+	"testing"
+
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/process"
+)
+
+var releasedManuals = map[string]string{"0.5": "7d67b10d", "0.6": "60f45c72"}
+
+// differences lists every edit that an example of a released manual needs in order to pass on this build.
+var differences = []struct{ version, page, was, is, reason string }{}
+
+// TestReleasedManuals runs the examples that users of earlier versions have copied.
+func TestReleasedManuals(t *testing.T) {
+	effort.Long(t)
+	git := func(args ...string) string {
+		out, err := process.Output(exec.Command("git", append([]string{"-C", "../.."}, args...)...))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return out
+	}
+	for version, revision := range releasedManuals {
+		for _, file := range strings.Fields(git("ls-tree", "--name-only", revision, "docs/")) {
+			page, isPage := strings.CutSuffix(path.Base(file), ".md")
+			if !isPage {
+				continue
+			}
+			text := git("show", revision+":"+file)
+			for _, d := range differences {
+				if d.version != version || d.page != page {
+					continue
+				}
+				if !strings.Contains(text, d.was) {
+					t.Errorf("%s of %s lacks %q (%s)", file, version, d.was, d.reason)
+				}
+				text = strings.ReplaceAll(text, d.was, d.is)
+			}
+			if len(parse(text)) > 0 {
+				t.Run(version+"/"+page, func(t *testing.T) { readPage(t, text, false) })
+			}
+		}
+	}
+}
