@@ -3,7 +3,7 @@
 #
 # CYCLES is the number of faults (100), MIB the size of the snapshot in cluster-state (300), REVISIONS the age of aged buckets
 # (1000000), and READS the read mode of the linearizability suites (index, or lease). SEED replays the faults of an earlier
-# run, COUNT repeats a suite, and ARGS adds flags of go test.
+# run, COUNT repeats a suite, and ARGS adds flags of go test. A skipped test fails its suite, unless test/run/skips.txt lists it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 table=$(grep '^[a-z]' test/suites/suites.txt)
@@ -16,11 +16,11 @@ run() {
     echo "there is no suite $1; \"make chaos\" lists them" >&2
     return 2
   fi
-  if [ "$1" = upgrade ]; then # It starts with another server than bin/cleat.
-    make upgrade
-    return
-  fi
-  for release in v03:93eccc63 v04:16227560 v05:7d67b10d v06:60f45c72; do
+  for release in v01:8f7d213 v02:89e7a00 v03:93eccc63 v04:16227560 v05:7d67b10d v06:60f45c72; do
+    if [[ $flags == *" -from \$${release%:*}" ]]; then # It starts with another server than bin/cleat.
+      CI=true make upgrade FROM="${release#*:}"
+      return
+    fi
     if [[ $flags == *"\$${release%:*}"* ]]; then
       scripts/released.sh "${release#*:}" "bin/cleat-${release#*:}" || return
       flags=${flags//"\$${release%:*}"/$PWD/bin/cleat-${release#*:}}
@@ -34,7 +34,7 @@ run() {
   [[ $flags != "./test/chaos "* ]] || flags+=" -seed ${SEED:-$RANDOM} -reads ${READS:-index}"
   read -ra words <<<"$flags ${ARGS:-}"
   CGO_ENABLED=$([[ $flags == *-race* ]] && echo 1 || echo 0) \
-    go test -v -trimpath -vet=off -count="${COUNT:-1}" -timeout 180m "${words[@]}"
+    CI=true go run ./test/run -v -trimpath -vet=off -count="${COUNT:-1}" -timeout 180m "${words[@]}"
 }
 
 if [ $# = 0 ]; then

@@ -25,7 +25,7 @@ func Overlap() {
 	}
 }
 
-// Deferred is the reason that Long gives. It is the only reason for a skip that test/run accepts in CI.
+// Deferred is the reason that Long gives. test/run accepts it in CI.
 const Deferred = "deferred to make nightly"
 
 // Long leaves a test to "make nightly", which runs without -short.

@@ -6,7 +6,8 @@
 // and nothing of what passed; after half a minute without a line it says what it is at. Before the last line it repeats what the
 // failed tests said, without the logs, for whoever sees only the end. It exits with 1 unless everything passed and something did.
 //
-// With CI=true a skipped test counts as failed, unless effort.Long has deferred it to "make nightly".
+// With CI=true a skipped test counts as failed, unless effort.Long has deferred it to "make nightly" or skips.txt lists it.
+// With -v, all output is printed as it arrives.
 package main
 
 import (
@@ -38,13 +39,14 @@ func main() {
 	}
 	r := newReport(os.Stdout)
 	r.strict = os.Getenv("CI") == "true"
+	r.verbose = slices.Contains(os.Args, "-v")
 	go r.tellProgress(time.Now()) // Until the process ends.
 	if err := r.read(events); err != nil {
 		fatal(err)
 	}
 	err = cmd.Wait()
 	r.close()
-	if err != nil || r.failed > 0 || r.passed == 0 {
+	if err != nil || r.failed > 0 || r.passed == 0 && !slices.Contains(os.Args, "-bench") {
 		os.Exit(1)
 	}
 }
@@ -73,7 +75,8 @@ type report struct {
 	running                 map[string]string // packages under way, each with the test that it began last
 	passed, failed, skipped int
 	deferred                int
-	strict                  bool              // a skip is a failure
+	strict                  bool // a skip is a failure
+	verbose                 bool
 	output                  map[test][]string // of tests and packages that still run, and of builds
 	blamed                  map[string]bool   // packages of which a test failed
 	summary                 []string          // the failures in short
@@ -141,6 +144,9 @@ func (r *report) add(e event) {
 		fallthrough
 	case "output":
 		r.output[of] = append(r.output[of], e.Output)
+		if r.verbose {
+			fmt.Fprint(r.w, e.Output)
+		}
 	case "pass", "fail", "skip":
 		if e.Test == "" {
 			r.endPackage(e)
@@ -153,11 +159,12 @@ func (r *report) add(e event) {
 
 func (r *report) endTest(e event) {
 	if e.Action == "skip" {
-		if strings.Contains(strings.Join(r.output[test{e.Package, e.Test}], ""), effort.Deferred) {
+		output := strings.Join(r.output[test{e.Package, e.Test}], "")
+		if strings.Contains(output, effort.Deferred) {
 			r.deferred++
 			return
 		}
-		if r.strict {
+		if r.strict && !maySkip(test{e.Package, e.Test}, output) {
 			e.Action = "fail"
 		}
 	}
@@ -173,7 +180,7 @@ func (r *report) endTest(e event) {
 		r.summarize(test{e.Package, e.Test})
 	}
 	for _, line := range r.output[test{e.Package, e.Test}] {
-		if !strings.HasPrefix(line, "=== ") {
+		if !r.verbose && !strings.HasPrefix(line, "=== ") {
 			fmt.Fprint(r.w, line)
 		}
 	}

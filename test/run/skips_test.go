@@ -1,0 +1,27 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+)
+
+func TestOnlyListedSkipsPass(t *testing.T) {
+	for _, c := range []struct {
+		test, reason string
+		failed       int
+	}{
+		{"TestGuide/tutorial/python", "nats-py is missing", 0},
+		{"TestGuide/tutorial/python", "another reason", 1},
+		{"TestGuide/tutorial", "nats-py is missing", 1},
+	} {
+		r := newReport(io.Discard)
+		r.strict = true
+		r.read(strings.NewReader(fmt.Sprintf(`{"Action":"output","Package":"m/test/guide","Test":%q,"Output":%q}
+			{"Action":"skip","Package":"m/test/guide","Test":%[1]q}`, c.test, c.reason)))
+		if r.failed != c.failed || r.skipped != 1-c.failed {
+			t.Errorf("%+v: %d failed, %d skipped", c, r.failed, r.skipped)
+		}
+	}
+}
