@@ -16,9 +16,11 @@ export CYCLES MIB KEYS BUCKETS SHORT
 
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.
 check test lint api race cores platforms fuzz compat upgrade chaos nightly sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
-# With the server's other build settings, these share its compiled dependencies.
-check test lint api cores platforms: export GOFLAGS += -trimpath
-check test lint api cores platforms: export CGO_ENABLED := 0
+# With the same build settings, these share their compiled packages. Debug information would add a tenth to the compile time.
+check test lint api race cores platforms compat upgrade chaos nightly: export GOFLAGS += -trimpath -gcflags=all=-dwarf=false
+check test lint api cores platforms compat upgrade: export CGO_ENABLED := 0
+# The tests and the servers that they start both have assertions, so that the product is compiled once.
+check test: export GOFLAGS += -tags=invariants
 
 .DEFAULT_GOAL := build
 .PHONY: help build run console deps check test lint api race cores platforms fuzz compat upgrade chaos nightly sim bench pgo release
@@ -38,20 +40,20 @@ console: ## Rebuild the web console after a change to its source. Needs Node.js.
 deps: ## Install what the tests need: JavaScript packages, and as root on Debian in CI the C client and Chromium.
 	scripts/deps.sh
 
-check: build ## A few minutes: the server and the tool without clusters, and the Go client.
-	go run ./test/run -short -tags invariants ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
+check: ## A few minutes: the server and the tool without clusters, and the Go client.
+	go run ./test/run -short -vet=off ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
+	go run ./test/run -vet=off ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
 
-test: build deps ## Vet, the short form of the Go tests with assertions on, and the Go, JavaScript and C clients.
-	go vet -tags invariants ./...
-	cd bench && go test .
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -tags invariants -timeout 30m -skip '^TestProduction$$' ./...
+test: deps ## The short form of the Go tests with assertions on, and the Go, JavaScript and C clients.
+	go build -o bin/test/cleat ./cmd/cleat
+	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -timeout 30m -skip '^TestProduction$$' ./...
 
 nightly: build deps ## All long suites, or those in PARTS. Takes hours, and needs root.
 	scripts/deps.sh nightly
 	CYCLES=$${CYCLES:-10} scripts/suites.sh $(or $(PARTS),all)
 
 lint: ## Formatting and static analysis.
+	go vet -tags invariants ./...
 	go run $(GOLANGCI) run
 	cd bench && go run $(GOLANGCI) run .
 	go run $(ACTIONLINT) -shellcheck= -pyflakes=
@@ -59,16 +61,15 @@ lint: ## Formatting and static analysis.
 api: ## Check that the public Go packages are compatible with the last release.
 	scripts/apidiff.sh 60f45c72
 
-# -cpu 1: the timers of a synctest bubble share one race context in Go 1.26, so the detector crashes when two of them fire in
-# parallel (go.dev/issue/78156). It finds unsynchronized accesses on one processor too.
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
-	CGO_ENABLED=1 go run ./test/run -race -cpu 1 -trimpath -tags pebblegozstd -short -vet=off -timeout 40m $(RACE)
+	scripts/race.sh $(RACE)
 
 cores: build deps ## The client suites and the production scenario, on servers with eight processors, and so several shards for each account.
 	GOMAXPROCS=8 CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p 1 -parallel 4 -count=1 -short -vet=off -tags invariants \
 		-run 'TestOnThreeServers|TestProduction' ./compat ./test/production
 
-platforms: ## Test the release tool, and compile cleat for every released platform.
+platforms: ## Test the benchmark and release tools, and compile cleat for every released platform.
+	cd bench && go test .
 	cd release && go test . && go run . -compile
 
 fuzz: ## Each fuzz test for FUZZTIME.
@@ -78,9 +79,9 @@ compat: build deps ## The official clients alone, with SERVERS servers; COMPAT_W
 	CLEAT_COMPAT_SERVERS=$(SERVERS) CLEAT_COMPAT_SERVER="$(COMPAT_WITH)" go run ./test/run -count=1 ./compat
 
 upgrade: build deps ## Rolling upgrade from the revision FROM under load, and (except from 8f7d213) a held upgrade and its rollback.
-	scripts/released.sh $(FROM) bin/cleat-released
-	CLEAT_COMPAT_SERVER="bin/cleat-released server" go test -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
-	$(if $(filter 16227560,$(FROM)),CLEAT_COMPAT_SERVER="bin/cleat server" go test -tags upgrade -count=1 ./compat -run 'GrantsAgainstModel|GrantsScreen' -grants.released "$(CURDIR)/bin/cleat-released")
+	scripts/released.sh $(FROM) bin/cleat-$(FROM)
+	CLEAT_COMPAT_SERVER="bin/cleat-$(FROM) server" go run ./test/run -vet=off -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
+	$(if $(filter 16227560,$(FROM)),CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -vet=off -tags upgrade -count=1 ./compat -run 'GrantsAgainstModel|GrantsScreen' -grants.released "$(CURDIR)/bin/cleat-$(FROM)")
 
 chaos: build deps ## Inject CYCLES faults into real servers: SUITE=cluster-kill, linearizable-mix and others. Without SUITE, list them.
 	scripts/suites.sh $(SUITE)

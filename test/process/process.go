@@ -272,7 +272,7 @@ func build(name, from string) (string, error) {
 		_ = os.MkdirAll(filepath.Dir(path), 0o755)
 		_ = os.Link(filepath.Join(root, "bin", name), fresh)
 	}
-	// These are the flags of bin/cleat under "make test", so that nothing is compiled a second time.
+	// These are the flags of "make test", so that nothing is compiled a second time.
 	build := exec.Command("go", "build", "-pgo=off", "-trimpath", "-o", fresh, from)
 	build.Dir, build.Env = root, append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
