@@ -8,6 +8,14 @@
 set -euo pipefail
 dir=$1
 from=$(go env GOROOT)/src/runtime
+if [[ $from == "$(go env GOMODCACHE)"/* ]]; then
+  echo "simruntime.sh: Go cannot overlay a toolchain that it has downloaded itself; install $(go env GOVERSION) and put it on the PATH" >&2
+  exit 1
+fi
+if [[ $(sed --version 2>/dev/null) != *"(GNU sed)"* ]]; then
+  echo "simruntime.sh: GNU sed is required" >&2
+  exit 1
+fi
 mkdir -p "$dir"
 
 sed -e 's|^\tglobalRand.state.Init(\*seed)$|\tfor i := range seed {\n\t\tseed[i] = byte(i + 1)\n\t}\n&|' \

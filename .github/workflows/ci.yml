@@ -12,13 +12,15 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    container: node:20-bookworm # .ci/run installs Debian packages as root.
+    container:
+      image: node:20-bookworm # .ci/run installs Debian packages as root.
+      options: --init # Tests wait for orphaned processes to be reaped.
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # The linter compares with an earlier commit.
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
       - uses: mamba-org/setup-micromamba@v2 # scripts/deps.sh installs SeaweedFS with it.

@@ -14,7 +14,7 @@ jobs:
     outputs:
       suites: ${{ steps.list.outputs.suites }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - id: list
         run: echo "suites=$(grep -o '^[a-z][^ ]*' test/suites/suites.txt | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
@@ -30,10 +30,10 @@ jobs:
       matrix:
         suite: ${{ fromJSON(needs.list.outputs.suites) }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # Some suites build earlier releases.
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
       - uses: mamba-org/setup-micromamba@v2
