@@ -140,7 +140,7 @@ func (b *backupCommand) online(cmd *cobra.Command, do func(context.Context, *cli
 
 func (b *backupCommand) createCommand() *cobra.Command {
 	var buckets, recipients, recipientFiles []string
-	var follow bool
+	var follow, checkTarget bool
 	var keep time.Duration
 	var metrics, metricsFile string
 	follower := &backup.Follower{Options: backup.Options{Notify: note}}
@@ -173,7 +173,7 @@ followers may run with the same target; one works and the others stand by.`,
 			return cli.Usagef("--full-interval must not be shorter than --interval")
 		case follow && metricsFile != "":
 			return cli.Usagef("--metrics-file cannot be combined with --follow: use --metrics")
-		case follow:
+		case follow && !checkTarget:
 			b.target.Patience = time.Minute
 		}
 		store, err := b.open(args[0])
@@ -189,6 +189,9 @@ followers may run with the same target; one works and the others stand by.`,
 			if err := store.AddRecipients(path); err != nil {
 				return err
 			}
+		}
+		if checkTarget {
+			return store.Probe(cmd.Context())
 		}
 		if metricsFile != "" {
 			if err := store.StartMetricsFile(metricsFile); err != nil {
@@ -217,6 +220,8 @@ followers may run with the same target; one works and the others stand by.`,
 	f := cmd.Flags()
 	f.StringArrayVar(&buckets, "bucket", nil, "back up the bucket with this `NAME`; may be repeated")
 	f.BoolVar(&follow, "follow", false, "keep running and write increments")
+	f.BoolVar(&checkTarget, "check-target", false, "only check the options, and that the target is writable")
+	f.Lookup("check-target").Hidden = true // It is for install.sh.
 	f.Var(cli.NewDuration(&follower.Interval, 10*time.Second), "interval", "the most that the backup may lag behind")
 	f.Var(cli.NewDuration(&follower.FullInterval, 6*time.Hour), "full-interval", "how often a follower takes a new full copy")
 	f.Var(cli.NewDuration(&keep, 0), "keep", "delete the continuous backups of the same account and streams that this period does not need")

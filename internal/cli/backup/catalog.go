@@ -96,6 +96,19 @@ func (c *catalog) parentOf(h *head) (*head, error) {
 	return p, nil
 }
 
+// notFound returns err, which says that the backups lack something, unless that may be in a backup that this user may
+// not read.
+func (c *catalog) notFound(err error, hints []string) error {
+	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
+		d := c.damaged[id]
+		if d.denied {
+			return d
+		}
+		hints = append(hints, "it may be in a damaged backup: "+d.Error())
+	}
+	return &cli.Error{Code: cli.ExitNotFound, Err: err, Hints: hints}
+}
+
 func (s *Store) errEmpty() error {
 	return &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("%s contains no complete backup", s.Target)}
 }

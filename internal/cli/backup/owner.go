@@ -137,7 +137,7 @@ func (s *Store) chooseOwner(c *catalog, o *RestoreOptions) (*catalog, error) {
 	}
 	if o.From != "" {
 		if able = slices.DeleteFunc(slices.Clone(all), func(owner Owner) bool { return !owner.matches(o.From) }); len(able) == 0 {
-			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("%s contains no backup of %q", s.Target, o.From), Hints: c.describe(all)}
+			return nil, c.notFound(fmt.Errorf("%s contains no backup of %q", s.Target, o.From), c.describe(all))
 		}
 	}
 	if i := slices.IndexFunc(able, func(owner Owner) bool { return owner.Account == o.account }); i >= 0 &&

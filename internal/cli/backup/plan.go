@@ -62,8 +62,7 @@ func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*poi
 			for _, h := range heads {
 				maps.Copy(known, h.Streams)
 			}
-			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup%s contains %s", p.when(), kv.Label(name)),
-				Hints: otherKinds(name, known)}
+			return nil, c.notFound(fmt.Errorf("no backup%s contains %s", p.when(), kv.Label(name)), otherKinds(name, known))
 		}
 		return nil, p.problems[name]
 	}

@@ -45,9 +45,22 @@ func TestPermissionErrorIsNotDamage(t *testing.T) {
 	}
 	c, _ := s.catalog(t.Context())
 	_, verifyErr := s.Verify(t.Context())
-	for _, err := range []error{verifyErr, explainDamage(c.damaged[someID])} {
+	_, fromErr := s.choosePoints(t.Context(), c, &RestoreOptions{From: "lost"})
+	for _, err := range []error{verifyErr, explainDamage(fromErr), explainDamage(c.damaged[someID])} {
 		if err == nil || !strings.Contains(err.Error(), "permission denied") || strings.Contains(err.Error(), "damaged") {
 			t.Errorf("got %v", err)
 		}
+	}
+}
+
+func TestProbeLeavesNothingBehind(t *testing.T) {
+	dir := t.TempDir()
+	s := &Store{Target: directory(dir + "/new/backups")}
+	if err := s.Probe(t.Context()); err != nil || len(must(os.ReadDir(dir))) > 0 {
+		t.Errorf("%v, %v", err, must(os.ReadDir(dir)))
+	}
+	os.WriteFile(dir+"/new", nil, 0o600)
+	if s.Probe(t.Context()) == nil {
+		t.Error("a target below a file passes")
 	}
 }
