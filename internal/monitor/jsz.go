@@ -46,6 +46,7 @@ type Membership struct {
 // FormerMember is a removed or replaced server.
 type FormerMember struct {
 	Peer   string `json:"peer"`
+	Name   string `json:"name"`   // "" before version 0.7
 	Route  string `json:"route"`  // the cluster address that it last announced, if any
 	Needed bool   `json:"needed"` // a stream has no quorum without it
 }

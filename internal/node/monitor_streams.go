@@ -97,7 +97,8 @@ func (f streamStats) membership() *monitor.Membership {
 	for _, s := range m.AllServers() {
 		if s.Removed {
 			out.Former = append(out.Former, monitor.FormerMember{
-				Peer: jetstream.PeerID(s.ID), Route: f.cluster.PeerInfo(s.ID).Route, Needed: len(m.Dependents(s.ID, live)) > 0,
+				Peer: jetstream.PeerID(s.ID), Name: s.Name, Route: f.cluster.PeerInfo(s.ID).Route,
+				Needed: len(m.Dependents(s.ID, live)) > 0,
 			})
 		}
 	}

@@ -3,6 +3,7 @@ package clusterview
 import (
 	"fmt"
 	"net"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/internal/server"
@@ -33,16 +34,15 @@ func leadsMeta(h reply[monitor.Jsz]) bool {
 // addMembership records the servers' ids, and marks the removed servers. It takes removals only from the meta leader,
 // because a server may not know that it was removed or readmitted.
 func (v *View) addMembership(held []reply[monitor.Jsz]) {
-	var former []monitor.FormerMember
 	for _, h := range held {
 		if s, own := v.sender(h.Server), h.Data.Membership; s != nil && own != nil {
 			s.membership = *own
 			if leadsMeta(h) {
-				former = own.Former
+				v.former = own.Former
 			}
 		}
 	}
-	for _, f := range former {
+	for _, f := range v.former {
 		if s := v.find(func(s *Server) bool { return s.membership.Peer == f.Peer }); s != nil {
 			s.Removed, s.Needed, s.Address = true, f.Needed, withRouteHost(s.Address, f.Route)
 		}
@@ -55,6 +55,22 @@ func (v *View) addMembership(held []reply[monitor.Jsz]) {
 			v.Servers = append(v.Servers, &Server{Name: p.Name, Silent: p.Active})
 		}
 	}
+}
+
+// stoppedFormerMember returns the report for a removed server that does not reply, or nil if none has that name. Its
+// disk may be discarded unless a stream needs it.
+func (v *View) stoppedFormerMember(name string, forGood bool) *StopReport {
+	named := func(f monitor.FormerMember) bool { return f.Name != "" && f.Name == name }
+	if !slices.ContainsFunc(v.former, named) {
+		return nil
+	}
+	r := &StopReport{Server: name, Blockers: []string{}, Offline: []StreamName{}}
+	if forGood && slices.ContainsFunc(v.former, func(f monitor.FormerMember) bool { return named(f) && f.Needed }) {
+		r.Blockers = append(r.Blockers, name+" was removed, but a stream has no quorum without its data: "+
+			`start it again, or restore the streams that "cleat cluster check" lists`)
+	}
+	r.OK = len(r.Blockers) == 0
+	return r
 }
 
 // withRouteHost replaces a wildcard host in a client address with the host of the same server's cluster address.

@@ -129,3 +129,17 @@ func TestAccountViewCreditsTheMember(t *testing.T) {
 		t.Errorf("%d servers online, and the member is %+v", v.OnlineServers(), s)
 	}
 }
+
+func TestDeadRemovedServerMayBeDiscardedUnlessItIsNeeded(t *testing.T) {
+	for _, needed := range []bool{false, true} {
+		members := replacement(0, false)[:2]
+		members[0].jsz.Membership.Former = []monitor.FormerMember{{Peer: "dead", Name: "n3", Needed: needed}, {Peer: "older", Name: "n3"}}
+		v := survey(t, members)
+		if r, err := v.OKToStop("n3", true); err != nil || r.OK == needed {
+			t.Errorf("needed %v: %+v, %v", needed, r, err)
+		}
+		if r, err := v.OKToStop("typo", true); err == nil {
+			t.Errorf("an unknown name gets the report %+v", r)
+		}
+	}
+}

@@ -78,6 +78,9 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 		return nil, notSystem()
 	}
 	if v.Server(name) == nil {
+		if r := v.stoppedFormerMember(name, forGood); r != nil {
+			return r, nil
+		}
 		e := &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("the cluster has no server named %s", name)}
 		for _, s := range v.Servers {
 			e.Hints = append(e.Hints, s.Name)

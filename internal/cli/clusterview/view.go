@@ -28,6 +28,8 @@ type View struct {
 	// Unconfigured maps an account name to its stored streams, for each account that is missing from the configuration
 	// of at least one server.
 	Unconfigured map[string][]string
+
+	former []monitor.FormerMember // as the meta leader reports them
 }
 
 // Meta is the meta group, which records the streams and their placement. Only the system account sees it.
