@@ -85,6 +85,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejected its new configuration"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatreloadrejected
+      - alert: CleatUsersDiffer
+        expr: min by (job, cluster_name, version) (cleat_config_users_digest) != max by (job, cluster_name, version) (cleat_config_users_digest)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The servers of cluster {{ $labels.cluster_name }} have different users"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatusersdiffer
       - alert: CleatSlowWrites
         expr: histogram_quantile(0.99, sum by (le) (rate(kv_op_seconds_bucket{op="put"}[5m]))) > 0.25
         for: 5m

@@ -86,6 +86,19 @@ tests:
         eval_time: 2m
         exp_samples:
           - { labels: '{alertname="CleatReloadRejected"}', value: 1 }
+  - name: users differ within one cluster, but only between versions in another
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x20' }
+      - { series: 'cleat_config_users_digest{instance="a",cluster_name="prod",version="1"}', values: '7x20' }
+      - { series: 'cleat_config_users_digest{instance="b",cluster_name="prod",version="1"}', values: '8x20' }
+      - { series: 'cleat_config_users_digest{instance="c",cluster_name="test",version="1"}', values: '5x20' }
+      - { series: 'cleat_config_users_digest{instance="d",cluster_name="test",version="2"}', values: '6x20' }
+    promql_expr_test:
+      - expr: group by (alertname, cluster_name) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="CleatUsersDiffer",cluster_name="prod"}', value: 1 }
   - name: a replica has stopped and a bucket is lost
     interval: 30s
     input_series:

@@ -124,6 +124,10 @@ func (m collector) collect(out emit) {
 	if m.src.ReloadRejected != nil {
 		out("cleat_config_reload_rejected", "1 if the last configuration reload was rejected", boolean(m.src.ReloadRejected()), []string{"server_id"}, id)
 	}
+	if c := m.src.Config(); c.Cluster.Enabled() {
+		out("cleat_config_users_digest", "Equal on servers of one version that have the same users", float64(c.PublicUsersDigest()),
+			[]string{"server_id", "cluster_name", "version"}, []string{m.src.ServerID, c.Cluster.Name, config.Version})
+	}
 	for _, cert := range m.src.Config().Certificates {
 		out("cleat_tls_certificate_expiry_timestamp_seconds", "When a loaded TLS certificate expires", float64(cert.NotAfter.Unix()),
 			[]string{"server_id", "use", "file", "ca"}, []string{m.src.ServerID, cert.Use, cert.File, strconv.FormatBool(cert.CA)})
