@@ -99,6 +99,8 @@ const policy = `
 	sys/child < cli/adopt;
 	cli/kvclient < cli/backup < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;
+	cli/setup, cli/backup, node < cli/setup/preflight;
+	cli/setup/preflight, cli/clusterview < cli/setup/rollout < cmd/cleat;
 	config, sys/escape < node/logging, cli;
 	sys/escape < monitor;
 	monitor/console, cli/inspect, cli/adopt, cli/clusterview, node, node/logging < cmd/cleat;

@@ -93,7 +93,7 @@ func newRootCommand(options *cli.Options) *cobra.Command {
 	addConnectionFlags(root, options)
 	root.SetUsageFunc(printUsage)
 	root.AddCommand(newConnectionTopic(root), newServerCommand(), newDevCommand(), newVersionCommand(), newKVCommand(options), newAdoptCommand(options), newClusterCommand(options), newInspectCommand())
-	root.AddCommand(newLockCommand(options), newElectCommand(options), newBackupCommand(options), newInitCommand())
+	root.AddCommand(newLockCommand(options), newElectCommand(options), newBackupCommand(options), newInitCommand(), newSetupCommand())
 	refuseEmptyArguments(root)
 	return root
 }

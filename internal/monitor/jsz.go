@@ -39,6 +39,7 @@ type Jsz struct {
 // Membership identifies a server by id, because a replaced server has the same name as its successor.
 type Membership struct {
 	Peer    string         `json:"peer"`              // this server's id, as in api.PeerInfo
+	Cluster string         `json:"cluster_id"`        // "" before version 0.7
 	Removed bool           `json:"removed,omitempty"` // this server has learned that it was removed or replaced
 	Former  []FormerMember `json:"former_members,omitempty"`
 }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"fmt"
 	"os"
 	"time"
 
@@ -92,7 +93,7 @@ func (f streamStats) Meta() *monitor.MetaCluster {
 // membership returns this server's id and the removed servers. Call it only after the server has joined.
 func (f streamStats) membership() *monitor.Membership {
 	m, self := f.cluster.Meta(), f.cluster.ServerID()
-	out := &monitor.Membership{Peer: jetstream.PeerID(self), Removed: f.cluster.Removed()}
+	out := &monitor.Membership{Peer: jetstream.PeerID(self), Cluster: fmt.Sprintf("%016x", f.cluster.Identity().Cluster), Removed: f.cluster.Removed()}
 	live := func(id uint64) bool { return id == self || f.cluster.Reachable(id) }
 	for _, s := range m.AllServers() {
 		if s.Removed {

@@ -40,6 +40,15 @@ test ! -e $HOSTS/n2.example.com
 test -z "$(ls $HOSTS/$host/tmp)"
 create other/prod
 fails 'later or different run' deploy other/prod
+`, `# A new backup target must work, but an installed one may fail.
+touch $HOSTS/file
+cleat init prod --backup $HOSTS/file/backups
+fails 'new backup target' deploy prod
+deploy prod --ignore-backup
+cleat init prod --rotate-password backup
+deploy prod 2>output
+grep 'warning: the backup is failing' output
+create prod
 `, `# A host of version 0.5 compares authorities.
 rm $etc/installed && mv $etc/pristine $etc/installed
 fails 'another certificate authority' deploy other/prod
@@ -60,7 +69,7 @@ fails 'need a restart' deploy prod
 sed -i /shop/d prod/users.conf
 fails 'first run: cleat init' prod/apply.sh
 cleat init prod
-fails 'not safe to restart' prod/apply.sh --timeout 1
+fails 'not safe to restart' prod/apply.sh --timeout 1 $host
 deploy prod --restart
 `, `# A server that does not start is a failure.
 sed -i 's/6222/4222/' prod/$host/cleat.conf

@@ -38,7 +38,7 @@ func (v *View) addMembership(held []reply[monitor.Jsz]) {
 		if s, own := v.sender(h.Server), h.Data.Membership; s != nil && own != nil {
 			s.membership = *own
 			if leadsMeta(h) {
-				v.former = own.Former
+				v.ID, v.former = own.Cluster, own.Former
 			}
 		}
 	}

@@ -19,6 +19,7 @@ import (
 // View is the state of a cluster as one user sees it at one moment.
 type View struct {
 	Name    string
+	ID      string // as the meta leader reports it to the system account, or ""
 	System  bool   // true for the system account; otherwise the view covers one account
 	Account string // that account
 	Meta    *Meta

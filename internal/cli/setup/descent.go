@@ -3,6 +3,9 @@ package setup
 import (
 	"crypto/rand"
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -17,6 +20,29 @@ func Descends(ids []byte, installed string) bool {
 		}
 	}
 	return false
+}
+
+// CheckDescent returns an error unless a host's directory continues the files on that host. installed is the host's id.
+// A host without one, as version 0.5 left it, must share one of the authorities in its ca.pem.
+func CheckDescent(dir, installed, authorities string) error {
+	const advice = `Use the current directory. If that is lost, see "If prod/ is lost" in production.md, which uses --overwrite`
+	if installed != "" {
+		ids, err := os.ReadFile(filepath.Join(dir, "ids"))
+		if err != nil || Descends(ids, installed) {
+			return err
+		}
+		return fmt.Errorf("this host has files from a later or different run of cleat init (%s). %s", strings.TrimSpace(installed), advice)
+	}
+	ours, err := os.ReadFile(filepath.Join(dir, authorityFile))
+	if err != nil || authorities == "" {
+		return err
+	}
+	for _, theirs := range parseCertificates([]byte(authorities)) {
+		if slices.ContainsFunc(parseCertificates(ours), theirs.Equal) {
+			return nil
+		}
+	}
+	return fmt.Errorf("this host has another certificate authority. %s", advice)
 }
 
 // appendID adds this run to the list of ids.

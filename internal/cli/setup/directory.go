@@ -24,7 +24,7 @@ const (
 	usersFile         = "users.conf"
 	hashesFile        = "hashes.conf"
 	idsFile           = ".cleat-init-ids"      // one line for each run
-	previousAdminFile = ".admin-previous.json" // the context that apply.sh needs until a rotation is installed
+	PreviousAdminFile = ".admin-previous.json" // the context that apply.sh needs until a rotation is installed
 	ignoreFile        = ".gitignore"
 	applyFile         = "apply.sh"
 	backupFile        = "backup.env"

@@ -164,7 +164,7 @@ func (g *generator) context(user string) {
 	text = append(text, '\n')
 	if slices.Contains(g.rotated, user) {
 		if previous, exists := g.read(Context(user)); exists && user == "admin" {
-			g.set(previousAdminFile, secret, previous)
+			g.set(PreviousAdminFile, secret, previous)
 		}
 		g.carryPassword(Context(user), text, contextPassword)
 	}

@@ -19,12 +19,9 @@ func (g *generator) render(name string, h Host) []byte {
 	g.fail(err)
 
 	const target = "\n          - \"%s\""
-	var job, servers, env string
+	var job, env string
 	if g.Backup != "" {
 		job = "\n  - job_name: cleat-backup\n    static_configs:\n      - targets:" + g.eachHost(target, g.BackupPort())
-	}
-	for _, h := range g.Hosts {
-		servers += "\n" + h.Address + " " + h.Name
 	}
 	for _, variable := range slices.Sorted(maps.Keys(g.BackupEnv)) {
 		env += fmt.Sprintf("\n%s='%s'", variable, g.BackupEnv[variable])
@@ -43,9 +40,6 @@ func (g *generator) render(name string, h Host) []byte {
 		"{{targets}}", g.eachHost(target, g.MonitorPort()),
 		"{{urls}}", g.URLs(),
 		"{{monitor}}", h.At(g.MonitorPort()),
-		"{{servers}}", servers,
-		"{{count}}", strconv.Itoa(len(g.Hosts)),
-		"{{previous_admin}}", previousAdminFile,
 		"{{backup_password}}", g.passwords["backup"],
 		"{{backup_target}}", g.Backup,
 		"{{backup_port}}", strconv.Itoa(g.BackupPort()),

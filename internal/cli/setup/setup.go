@@ -92,6 +92,15 @@ func Check(dir string, now time.Time) error {
 	return nil
 }
 
+// Hosts returns the hosts of a directory that passes Check.
+func Hosts(dir string, now time.Time) ([]Host, error) {
+	d, err := openDirectory(dir)
+	if err != nil {
+		return nil, err
+	}
+	return d.state.Hosts, Check(dir, now)
+}
+
 // Run creates or updates the files of a cluster in dir.
 func Run(dir string, o Options, now time.Time) (*Result, error) {
 	g, err := plan(dir, o, len(o.Remove) == 0 && !o.changesUsers(), now)
@@ -145,6 +154,7 @@ func (g *generator) configurations() {
 		g.deriveServerFile(h)
 		g.derive(h.file("routes.conf"), public, g.render("routes.conf", h))
 		g.derive(h.file("install.sh"), executable, g.render("install.sh", h))
+		g.derive(h.file("compat.sh"), public, g.render("compat.sh", h))
 		g.copy(authorityFile, h.Address, public)
 		g.set(h.file(hashesFile), secret, hashes)
 		g.copy(usersFile, h.Address, secret)

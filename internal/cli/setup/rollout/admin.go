@@ -1,0 +1,94 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/clusterview"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/cli/setup"
+	"github.com/cleatkv/cleat/internal/cli/setup/preflight"
+)
+
+// logins returns the contexts of admin. While a new password is being installed, a server may know only the previous one.
+func (r *Rollout) logins() []string {
+	return slices.DeleteFunc([]string{setup.Context("admin"), setup.PreviousAdminFile}, func(name string) bool { return r.read(name) == "" })
+}
+
+// admin runs "cleat cluster". The shell's own login must not override the context.
+func (r *Rollout) admin(ctx context.Context, login string, args ...string) (output string, code int) {
+	args = append(args, "--context", filepath.Join(r.Dir, login), "--tlsca", filepath.Join(r.Dir, "ca.pem"))
+	cmd := exec.CommandContext(ctx, "cleat", append([]string{"cluster"}, args...)...)
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return strings.HasPrefix(variable, "NATS_") })
+	out, err := cmd.CombinedOutput()
+	if err != nil && len(out) == 0 {
+		return err.Error(), -1
+	}
+	return strings.TrimSpace(string(out)), cmd.ProcessState.ExitCode()
+}
+
+func (r *Rollout) okToStop(ctx context.Context, server string) (string, bool) {
+	var refusals []string
+	for _, login := range r.logins() {
+		output, code := r.admin(ctx, login, "ok-to-stop", server)
+		if code == 0 {
+			return output, true
+		}
+		refusals = append(refusals, output)
+	}
+	return strings.Join(refusals, "\n"), false
+}
+
+// healthy runs the final check. Any warning is expected if only some hosts were installed. A quota that is nearly full
+// has nothing to do with the rollout.
+func (r *Rollout) healthy(ctx context.Context, servers int) (string, bool) {
+	output, code := r.admin(ctx, setup.Context("admin"), "check", "--servers", strconv.Itoa(servers))
+	if code != clusterview.Warning {
+		return output, code == clusterview.OK
+	}
+	if len(r.Only) > 0 {
+		return output, true
+	}
+	v, want := r.view(ctx), clusterview.Expectations{Servers: servers, Lag: clusterview.LagMax}
+	return output, v != nil && !slices.ContainsFunc(v.Problems(want), func(p clusterview.Problem) bool { return p.Kind != clusterview.KindQuota })
+}
+
+// runningCluster returns the value of preflight.Check.Cluster. A single server does not count, because it may be the
+// one with the wrong data.
+func (r *Rollout) runningCluster(ctx context.Context) string {
+	if !r.rolling() {
+		return ""
+	}
+	v := r.view(ctx)
+	if v == nil || v.Meta == nil || v.Meta.Leader == "" || v.Meta.Size < 2 {
+		return ""
+	}
+	return cmp.Or(v.ID, preflight.UnknownCluster)
+}
+
+// view returns the state of the cluster, or nil if it does not answer.
+func (r *Rollout) view(ctx context.Context) *clusterview.View {
+	for _, login := range r.logins() {
+		o := cli.Options{Context: filepath.Join(r.Dir, login), Timeout: 5 * time.Second}
+		o.CA = filepath.Join(r.Dir, "ca.pem")
+		session, err := o.Connect(ctx, io.Discard)
+		if err != nil {
+			continue
+		}
+		v, err := clusterview.Client{Client: kvclient.Client{Session: session}}.Fetch(ctx)
+		session.Close()
+		if err == nil {
+			return v
+		}
+	}
+	return nil
+}
