@@ -9,18 +9,21 @@ import (
 	"github.com/cleatkv/cleat/test/effort"
 )
 
+// latestCluster is the id of the cluster that wrote the latest backup.
+const latestCluster = `$(cleat backup list /share/backups -o json | grep -o '"cluster": *"[^"]*' | tail -n 1 | cut -d '"' -f 4)`
+
 // setUp forms the guide's cluster, and starts an application with a user of its own.
-func setUp(t *testing.T) (*site, *writer) {
-	s := newSite(t)
-	s.provision("0.6.0", "ws", "n1", "n2", "n3")
+func (s *site) setUp() *writer {
+	s.provision(s.version, "ws", "n1", "n2", "n3")
 	s.follow("Configure and start the servers")
 	s.run("ws", "cleat init prod --add-user writer --grant read+write:ledger; prod/apply.sh")
-	return s, s.startWriter("writer", s.run("ws", "cat prod/passwords/writer"))
+	return s.startWriter("writer", s.run("ws", "cat prod/passwords/writer"))
 }
 
 func TestGuide(t *testing.T) {
-	s, w := setUp(t)
-	s.provision("0.6.0", "n4")
+	s := newSite(t)
+	w := s.setUp()
+	s.provision(currentVersion, "n4")
 	s.run("ws", "mkdir colleague; cp -R prod colleague/")
 	for _, heading := range []string{"Use it, and test the backup", "Users and passwords", "Replace a failed server",
 		"Add a server", "Remove a server", "Renew the certificate"} {
@@ -42,13 +45,14 @@ func TestGuide(t *testing.T) {
 	s.follow("If prod/ is lost")
 	s.run("ws", "new/prod/apply.sh --restart")
 	w.check()
-	for _, host := range servers {
+	for _, host := range s.servers {
 		s.run(host, "! grep -rl 'BEGIN PRIVATE KEY' /home /root /tmp")
 	}
 }
 
 func TestFaults(t *testing.T) {
-	s, w := setUp(t)
+	s := newSite(t)
+	w := s.setUp()
 
 	// Encryption needs a restart and the unit's environment. The admin's password changes in the same run.
 	for host, setting := range map[string]string{"n1": "Environment=CLEAT_KEY=first", "n2": `Environment="A=b $c" CLEAT_KEY=second`, "n3": "EnvironmentFile=/etc/key"} {
@@ -75,8 +79,8 @@ func TestFaults(t *testing.T) {
 	s.run("n2", "systemctl stop squatter")
 	s.awaitHealth()
 
-	s.control("off", servers...)
-	s.control("up", servers...)
+	s.control("off", s.servers...)
+	s.control("up", s.servers...)
 	s.awaitHealth()
 	w.check()
 
@@ -85,11 +89,11 @@ func TestFaults(t *testing.T) {
 	s.awaitHealth()
 	s.run("ws", `sed -i 's/ key: $CLEAT_KEY,//' prod/n[23]*/cleat.conf`)
 	s.control("wipe", "n2", "n3")
-	s.provision("0.6.0", "n2", "n3")
+	s.provision(currentVersion, "n2", "n3")
 	s.refused("prod/apply.sh --timeout 3", "--quorum-lost")
 	s.refused("prod/apply.sh --quorum-lost --timeout 10", "run without their data")
 	w.ledger.ForgetAfter(safe)
-	for _, host := range servers {
+	for _, host := range s.servers {
 		s.run(host, "systemctl stop cleat")
 	}
 	s.run("n1", "CLEAT_KEY=first cleat cluster recover --from /var/lib/cleat --key-env CLEAT_KEY --i-accept-loss")
@@ -100,23 +104,73 @@ func TestFaults(t *testing.T) {
 	s.run("n1", "systemctl stop cleat-backup")
 	safe = time.Now()
 	// The recovery gave the cluster a new id.
-	const latest = `$(cleat backup list /share/backups -o json | grep -o '"cluster": *"[^"]*' | tail -n 1 | cut -d '"' -f 4)`
-	s.await("ws", "cleat backup restore /share/backups --from "+latest+" --bucket ledger --as drill --to-time "+safe.Add(time.Second).UTC().Format(time.RFC3339))
-	lost := strings.TrimSpace(s.run("ws", "echo "+latest))
-	s.control("wipe", servers...)
+	s.await("ws", "cleat backup restore /share/backups --from "+latestCluster+" --bucket ledger --as drill --to-time "+safe.Add(time.Second).UTC().Format(time.RFC3339))
+	lost := strings.TrimSpace(s.run("ws", "echo "+latestCluster))
+	s.control("wipe", s.servers...)
 	w.ledger.ForgetAfter(safe)
-	s.provision("0.6.0", servers...)
+	s.provision(currentVersion, s.servers...)
 	s.run("ws", `sed -i 's/ key: $CLEAT_KEY,//' prod/*/cleat.conf; prod/apply.sh --new-cluster`)
 	s.run("ws", "cleat backup restore /share/backups --from "+lost+" --replace-empty --skip-existing")
+	s.reboot()
 	w.check()
 }
 
+const upgrade = "sudo apt-get install -y /share/" + currentVersion + "/*.deb"
+
+func (s *site) upgradeServers(w *writer, hosts ...string) {
+	for _, host := range hosts {
+		s.await("ws", "cleat cluster ok-to-stop "+host+" --context prod/contexts/admin.json")
+		s.run(host, upgrade)
+		s.awaitHealth()
+		w.check()
+	}
+}
+
+// The workstation is upgraded first, and its checks protect hosts that still run 0.6.
+func TestUpgradeFrom06(t *testing.T) {
+	s := newSite(t)
+	if *previous == "" {
+		t.Fatal("name the binary of version 0.6 with -previous")
+	}
+	s.identical, s.version = true, "0.6.0"
+	s.pack(*previous, s.version)
+	w := s.setUp()
+	s.run("ws", upgrade)
+	s.installStaleCopy()
+	s.bringWebCertificate()
+	s.upgradeServers(w, "n1")
+	s.run("ws", "cleat init prod --rotate-password backup; prod/apply.sh --restart")
+	s.upgradeServers(w, "n2", "n3")
+	s.follow("Use it, and test the backup") // 0.6 left the directory closed to the operator.
+	s.run("ws", "cleat backup verify /share/backups")
+	s.follow("Users and passwords")
+	s.reboot()
+	w.check()
+}
+
+// The packaged service has run on two hosts, and has a bucket on the first.
+func TestGrow(t *testing.T) {
+	s := newSite(t)
+	s.provision(currentVersion, "ws", "n1", "n2", "n3")
+	s.run("n1", `echo 'accounts { APP { jetstream: enabled, users: [{user: app}] } }, no_auth_user: app' >>/etc/cleat/cleat.conf
+		systemctl enable --now cleat`)
+	s.run("n2", "systemctl enable --now cleat")
+	s.await("n1", "cleat kv add config && cleat kv put config color blue")
+	s.run("ws", "cleat init prod --hosts n1.example.com,n2.example.com,n3.example.com --backup /share/backups")
+	s.refusedEarly("prod/apply.sh --new-cluster", "already holds")
+	s.run("ws", "prod/apply.sh; cleat kv edit config --replicas 3")
+	s.awaitHealth()
+	s.reboot()
+	s.prints("cleat kv get config color", "blue")
+}
+
 // Version 0.5 sets up the cluster as its guide said, with edits to each kind of file.
-func TestUpgrade(t *testing.T) {
+func TestUpgradeFrom05(t *testing.T) {
 	s := newSite(t)
 	if *released == "" {
 		t.Fatal("name the binary of version 0.5 with -released")
 	}
+	s.identical = true // 0.5 needs that for a shared backup.
 	s.pack(*released, "0.5.0")
 	s.provision("0.5.0", "ws", "n1", "n2", "n3")
 	const create = " --hosts n1.example.com,n2.example.com,n3.example.com --backup /share/backups"
@@ -132,20 +186,14 @@ func TestUpgrade(t *testing.T) {
 	w := s.startWriter("writer", "secret")
 
 	// The workstation is upgraded first, and can manage the old servers.
-	const upgrade = "sudo apt-get install -y /share/0.6.0/*.deb"
 	s.run("ws", upgrade)
 	s.refused("cleat init other/prod"+create+"; other/prod/apply.sh", "another certificate authority")
 	s.follow("Renew the certificate")
-	for _, host := range servers {
-		s.await("ws", "cleat cluster ok-to-stop "+host+" --context prod/contexts/admin.json")
-		s.run(host, upgrade)
-		s.awaitHealth()
-		w.check()
-	}
+	s.upgradeServers(w, s.servers...)
 	s.run("ws", "cleat kv add config")
 	s.follow("Users and passwords")
 	s.refused("ssh n1.example.com sudo sh n1.example.com/install.sh", "/etc/cleat/installed") // The copy that 0.5 left there.
-	s.provision("0.6.0", "n4")
+	s.provision(currentVersion, "n4")
 	s.follow("Add a server")
 	s.follow("Remove a server")
 	s.reboot()
@@ -157,9 +205,9 @@ func TestUpgrade(t *testing.T) {
 func TestPodman(t *testing.T) {
 	effort.Long(t)
 	s := &site{T: t, dir: t.TempDir()}
-	s.pack(current(t), "0.6.0")
+	s.pack(current(t), currentVersion)
 	for _, args := range [][]string{
-		{"load", "-i", s.shared("0.6.0/cleat-0.6.0-image.tar")}, {"image", "exists", "cleat:0.6.0"}, {"image", "exists", "cleat:latest"},
+		{"load", "-i", s.shared(currentVersion + "/cleat-" + currentVersion + "-image.tar")}, {"image", "exists", "cleat:" + currentVersion}, {"image", "exists", "cleat:latest"},
 	} {
 		s.output(exec.Command("podman", append([]string{"--root", s.dir + "/images", "--runroot", s.dir + "/r", "--storage-driver", "vfs"}, args...)...))
 	}

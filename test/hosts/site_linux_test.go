@@ -20,6 +20,7 @@ import (
 
 var (
 	released = flag.String("released", "", "the binary of version 0.5")
+	previous = flag.String("previous", "", "the binary of version 0.6")
 	packages = flag.String("packages", "", "the absolute path of a directory that keeps the packages between runs; empty it when a binary changes")
 	base     = flag.String("base", "../../bin/hosts/base", "the hosts' root file system, which is created if it is missing")
 )
@@ -39,17 +40,20 @@ func TestMain(m *testing.M) {
 
 const patience = 10 * time.Minute
 
-var servers = []string{"n1", "n2", "n3"}
+const currentVersion = "0.7.0"
 
 // site is the workstation "ws" and the hosts. All of them mount /share, where the operator works in /share/ops.
 type site struct {
 	*testing.T
 	dir, name string
+	servers   []string
+	version   string // of the package on a replaced host
+	identical bool   // cleat has the same uid and gid on every host
 }
 
 func newSite(t *testing.T) *site {
 	effort.Long(t)
-	s := &site{t, t.TempDir(), fmt.Sprint("cleat-hosts-", os.Getpid())}
+	s := &site{T: t, dir: t.TempDir(), name: fmt.Sprint("cleat-hosts-", os.Getpid()), servers: []string{"n1", "n2", "n3"}, version: currentVersion}
 	root, err := filepath.Abs(*base)
 	s.must(err)
 	if _, err := os.Stat(root); err != nil {
@@ -59,7 +63,7 @@ func newSite(t *testing.T) *site {
 	}
 	s.must(os.Symlink(root, filepath.Join(s.dir, "base")))
 	t.Cleanup(func() {
-		for _, host := range servers {
+		for _, host := range s.servers {
 			if t.Failed() {
 				log, _ := s.try(host, "journalctl --unit 'cleat*' --lines 30 --no-pager")
 				t.Logf("%s:\n%s", host, log)
@@ -67,7 +71,7 @@ func newSite(t *testing.T) *site {
 		}
 		s.control("down")
 	})
-	s.pack(current(t), "0.6.0")
+	s.pack(current(t), currentVersion)
 	return s
 }
 
@@ -150,6 +154,7 @@ func (s *site) await(host, commands string) {
 // refused requires the operator's commands to fail with a message.
 func (s *site) refused(commands, message string) {
 	s.Helper()
+	s.Logf("%s ws$ ! %s", time.Now().Format(time.TimeOnly), commands)
 	if out, err := s.try("ws", commands); err == nil || !strings.Contains(out, message) {
 		s.Fatalf("%s: want a failure with %q, got %v\n%s", commands, message, err, out)
 	}
@@ -157,7 +162,7 @@ func (s *site) refused(commands, message string) {
 
 func (s *site) awaitHealth() {
 	s.Helper()
-	s.await("ws", "cleat cluster check --servers 3 --context prod/contexts/admin.json")
+	s.await("ws", fmt.Sprint("cleat cluster check --servers ", len(s.servers), asAdmin))
 }
 
 // provision boots new hosts, and installs the package.
@@ -167,7 +172,7 @@ func (s *site) provision(version string, hosts ...string) {
 		prepare := "install -d -o ops /share/ops; groupadd --gid 60922 --users ops backups"
 		if host != "ws" {
 			prepare = ":"
-			if version != "0.5.0" { // Give cleat another uid and gid on each host, which 0.5 does not support.
+			if !s.identical {
 				prepare = fmt.Sprintf("printf 'SYS_UID_MAX 90%s\\nSYS_GID_MAX 90%[1]s\\n' >>/etc/login.defs", host[1:])
 			}
 		}
@@ -175,16 +180,22 @@ func (s *site) provision(version string, hosts ...string) {
 	}
 }
 
-var commandBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
+// commandBlock also matches "shell" blocks, which test/guide does not run.
+var commandBlock = regexp.MustCompile("(?ms)^```sh(?:ell)?\n(.*?)^```$")
+
+// section returns the text under a heading of the manual.
+func (s *site) section(page, heading string) string {
+	text, err := os.ReadFile("../../docs/" + page)
+	s.must(err)
+	_, section, _ := strings.Cut(string(text), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	return section
+}
 
 // follow runs the commands of a section of the guide. A shared directory replaces S3.
 func (s *site) follow(heading string) {
 	s.Helper()
-	page, err := os.ReadFile("../../docs/production.md")
-	s.must(err)
-	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	blocks := commandBlock.FindAllStringSubmatch(section, -1)
+	blocks := commandBlock.FindAllStringSubmatch(s.section("production.md", heading), -1)
 	if len(blocks) == 0 {
 		s.Fatalf("the guide has no commands under %q", heading)
 	}
@@ -196,7 +207,7 @@ func (s *site) follow(heading string) {
 // reboot restarts the servers' hosts in turn. Both services must come back by themselves.
 func (s *site) reboot() {
 	s.Helper()
-	for _, host := range servers {
+	for _, host := range s.servers {
 		s.control("reboot", host)
 		s.await(host, "systemctl is-active cleat && systemctl is-active cleat-backup")
 		s.awaitHealth()
