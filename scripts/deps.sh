@@ -7,13 +7,14 @@ cd "$(dirname "$0")/.."
 if ! command -v npm >/dev/null; then
   echo "deps: npm is missing: the JavaScript clients and the web console will be skipped; install Node.js 20 or later"
 else
-  for dir in compat/js internal/monitor/console/web; do
+  for dir in clients/js compat/js internal/monitor/console/web; do
     # The stamp holds the lock file that was installed: nothing to do while it is the same.
     if ! cmp -s $dir/package-lock.json $dir/node_modules/.cleat-lock; then
       (cd $dir && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
       cp $dir/package-lock.json $dir/node_modules/.cleat-lock
     fi
   done
+  npm --prefix clients/js run --silent build # The tests of the manual and of locks import it.
 fi
 
 python3 -c 'import nats.js' 2>/dev/null ||
@@ -73,6 +74,16 @@ if [ ! -x bin/seaweedfs/bin/weed ] && ! command -v weed >/dev/null; then
     "${seaweed[@]}"
   else
     echo "deps: SeaweedFS is missing: the backup drill will be skipped; install it with: ${seaweed[*]}"
+  fi
+fi
+# The tools that lint and pack clients/python. scripts/clients.sh looks in bin/python-tools, and then on the PATH.
+python_tools=(micromamba create --yes --quiet --prefix "$PWD/bin/python-tools" --override-channels --channel conda-forge
+  python=3.11 ruff=0.16.9 mypy=2.3.0 pip setuptools)
+if [ ! -x bin/python-tools/bin/mypy ]; then
+  if [ "${CI:-}" = true ] && command -v micromamba >/dev/null; then
+    "${python_tools[@]}"
+  else
+    echo "deps: the Python tools are missing: clients/python may be skipped; install them with: ${python_tools[*]}"
   fi
 fi
 command -v chromium >/dev/null || command -v google-chrome >/dev/null ||

@@ -1,0 +1,172 @@
+// The lock requests of one contender; see "Lock requests" in cleat's docs/protocol.md.
+import type { NatsConnection } from "@nats-io/nats-core";
+
+/** The causes of a LockError. After "unknown", a write may or may not have been stored. */
+export type LockErrorCode = "invalid" | "unsupported" | "refused" | "occupied" | "timeout" | "lost" | "unknown";
+
+/** LockError is the error of every failed operation, and the reason of a lock's signal. */
+export class LockError extends Error {
+  override readonly name = "LockError";
+
+  constructor(readonly code: LockErrorCode, message: string) {
+    super(message);
+  }
+}
+
+/** Reply has the fields of all replies that this package reads. */
+export interface Reply {
+  error?: { code: number; err_code: number; description: string };
+  state?: "held" | "waiting" | "busy" | "lost" | "released";
+  reason?: string;
+  token?: number;
+  lease?: string;
+  epoch?: string;
+  holder_ttl?: number;
+  locks?: Reply[];
+  cleat_history?: object;
+}
+
+/** Grant is a confirmed hold. Its lease lasts at least one TTL from the time `sent`. */
+export interface Grant {
+  token: number;
+  lease: string;
+  sent: number;
+}
+
+const noLeader = 10008;
+const unknownField = 10025;
+const cannotKeepLock = 20082;
+
+const nanosPerMs = 1e6;
+const firstTimeout = 2000;
+const retryPause = 200;
+
+export const now = (): number => performance.now();
+const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, retryPause));
+const temporary = ({ error }: Reply): boolean => error?.err_code === noLeader || error?.code === 408 || error?.code === 429;
+
+/** keySubject returns the subject of a key. It refuses names that would change the meaning of a subject. */
+export function keySubject(bucket: string, key: string): string {
+  if (typeof bucket !== "string" || typeof key !== "string" || !/^[-\w]+$/.test(bucket) || !/^[-/=\w]+(\.[-/=\w]+)*$/.test(key)) {
+    throw new LockError("invalid", `invalid bucket ${JSON.stringify(bucket)} or key ${JSON.stringify(key)}`);
+  }
+  return `$KV.${bucket}.${key}`;
+}
+
+/** Contender is one acquisition. Its id is never used again, so a delayed request cannot affect another. */
+export class Contender {
+  readonly name: string;
+  readonly subject: string;
+  /** obstacle says why the lock has not been acquired yet. */
+  obstacle = "the server has not answered";
+
+  readonly #id = crypto.randomUUID();
+  #unanswered = 0; // acquires that may still reach the server
+  #joined = false;
+  #unserved = 0; // acquires without a responder, although the bucket answered
+
+  constructor(readonly nc: NatsConnection, readonly bucket: string, readonly key: string, readonly ttl: number) {
+    this.name = `${bucket} > ${key}`;
+    this.subject = keySubject(bucket, key);
+  }
+
+  /** acquire repeats its request, which keeps the place in the queue. It returns null if `once` finds the lock taken. */
+  async acquire(value: string, once: boolean, signal: AbortSignal): Promise<Grant | null> {
+    const request = { id: this.#id, ttl: this.ttl * nanosPerMs, value, try: once, wait: 0, epoch: "", holder_ttl: 0 };
+    let timeout = firstTimeout;
+    let staleGrants = 0;
+    for (;;) {
+      signal.throwIfAborted();
+      const sent = now();
+      this.#unanswered++;
+      const reply = await this.#ask(`CLEAT.LOCK.ACQUIRE.${this.bucket}.${this.key}`, request, request.wait / nanosPerMs + timeout);
+      if (!reply) {
+        timeout = Math.min(2 * timeout, Math.max(this.ttl / 2, firstTimeout), 30_000);
+        await this.#checkServer();
+        await pause();
+        continue;
+      }
+      this.#unanswered--;
+      this.#joined ||= reply.lease !== undefined;
+      this.#checkReply(reply);
+      if (reply.state === "busy") return null;
+      if (reply.token && reply.lease) {
+        if (now() - sent < this.ttl / 2) return { token: reply.token, lease: reply.lease, sent };
+        // Too little of the lease is left to start work. The next request renews it.
+        staleGrants++;
+        if (staleGrants === 3) throw this.#failure("timeout", "replies take more than half of the TTL; raise the TTL");
+      } else if (reply.state === "waiting") {
+        this.obstacle = "it is taken";
+        request.wait = Math.min(this.ttl / 5, 5000) * nanosPerMs;
+        // If the bucket is restored and forgets its holder, these make the server wait until that holder has stopped.
+        request.epoch ||= reply.epoch ?? "";
+        request.holder_ttl = Math.max(request.holder_ttl, reply.holder_ttl ?? 0);
+      } else {
+        this.obstacle = reply.error?.description ?? "the place in the queue was lost";
+        await pause();
+      }
+    }
+  }
+
+  /** renew returns the contender's status, or undefined if that is not known. */
+  async renew(): Promise<Reply | undefined> {
+    const reply = await this.#ask(`CLEAT.LOCK.RENEW.${this.bucket}`, { locks: [{ key: this.key, id: this.#id }] }, this.ttl);
+    return reply?.error?.code === 404 ? { state: "lost" } : reply?.locks?.[0];
+  }
+
+  /** release retries until the lease has expired anyway, and reports whether the server has confirmed. */
+  async release(): Promise<boolean> {
+    // A hung server may still deliver an unanswered acquire. A final release makes the cluster ignore it.
+    let final = this.#unanswered > 0;
+    if (!final && !this.#joined) return true;
+    const end = now() + Math.max(this.ttl, final ? 60_000 : 0);
+    for (let timeout = firstTimeout; now() < end; timeout = Math.min(2 * timeout, 10_000)) {
+      const request = final ? { id: this.#id, final } : { id: this.#id };
+      const reply = await this.#ask(`CLEAT.LOCK.RELEASE.${this.bucket}.${this.key}`, request, timeout);
+      if (final && reply?.error?.err_code === unknownField) final = false; // The server runs cleat 0.6.
+      else if (reply && !temporary(reply)) return !reply.error;
+      else await pause();
+    }
+    return false;
+  }
+
+  /** ask returns undefined if there was no reply, and throws if there never will be one. */
+  async #ask(subject: string, request: object, timeout: number): Promise<Reply | undefined> {
+    try {
+      return (await this.nc.request(`$JS.API.${subject}`, JSON.stringify(request), { timeout })).json<Reply>();
+    } catch (error) {
+      if (this.nc.isClosed() || this.nc.isDraining()) throw this.#failure("refused", "the connection is closed");
+      if (/permissions violation|max_payload/i.test(String(error))) throw this.#failure("refused", String(error));
+      this.obstacle = `the server has not answered (${String(error)})`;
+      return undefined;
+    }
+  }
+
+  /** checkServer distinguishes an outage from nats-server, which ignores lock requests, and from an older cleat. */
+  async #checkServer(): Promise<void> {
+    if (this.#joined) return;
+    const noResponders = this.obstacle.includes("no responders");
+    const info = await this.#ask(`STREAM.INFO.KV_${this.bucket}`, {}, firstTimeout).catch(() => undefined);
+    if (!info || temporary(info) || info.error?.code === 403) return; // A user can lock without this permission.
+    this.#checkReply(info);
+    if (noResponders) this.#unserved++; // Once proves nothing, because the server may have just started.
+    if (info.cleat_history && this.#unserved < 2) return;
+    this.#unanswered = 0; // There is nothing to release.
+    throw this.#failure("unsupported", "the server must be cleat 0.6 or later");
+  }
+
+  /** checkReply throws if repeating an acquire will not help. */
+  #checkReply(reply: Reply): void {
+    const { error } = reply;
+    if (reply.reason === "occupied") {
+      throw this.#failure("occupied", "the key holds data, which a lock never replaces; lock another key, or delete this one");
+    }
+    if (!error || temporary(reply)) return;
+    if (error.code === 404) throw this.#failure("refused", "the bucket does not exist");
+    throw this.#failure(error.err_code === cannotKeepLock ? "unsupported" : "refused", error.description);
+  }
+
+  #failure(code: LockErrorCode, cause: string): LockError {
+    return new LockError(code, `cannot lock ${this.name}: ${cause}`);
+  }
+}

@@ -1,0 +1,185 @@
+"""The lock requests of one contender; see "Lock requests" in cleat's docs/protocol.md."""
+
+import asyncio
+import json
+import re
+import uuid
+from collections.abc import Coroutine
+from contextlib import suppress
+from time import monotonic
+from typing import Any, NamedTuple, Protocol
+
+from ._errors import KeyOccupied, LockBusy, LockError, LockTimeout, LockUnsupported
+
+NO_LEADER = 10008
+UNKNOWN_FIELD = 10025
+NO_BUCKET = 10059
+CANNOT_KEEP_LOCK = 20082
+
+NANOSECONDS = 10**9
+FIRST_TIMEOUT = 2.0
+RETRY_PAUSE = 0.2
+
+Reply = dict[str, Any]
+
+
+class Connection(Protocol):
+    """The part of nats-py's client that a lock uses."""
+
+    @property
+    def is_closed(self) -> bool: ...
+    @property
+    def last_error(self) -> Exception | None: ...
+    async def publish(self, subject: str, payload: bytes, *, headers: dict[str, str]) -> None: ...
+    async def request(self, subject: str, payload: bytes, *, timeout: float, headers: Any = None) -> Any: ...
+
+
+class Grant(NamedTuple):
+    """A confirmed hold. Its lease lasts at least one TTL from the time `sent`."""
+
+    token: int
+    lease: str
+    sent: float
+
+
+def key_subject(bucket: str, key: str) -> str:
+    """Return the subject of a key. Refuse names that would change the meaning of a subject."""
+    if not re.fullmatch(r"[-\w]+", bucket, re.ASCII) or not re.fullmatch(r"[-/=\w]+(\.[-/=\w]+)*", key, re.ASCII):
+        raise ValueError(f"invalid bucket {bucket!r} or key {key!r}")
+    return f"$KV.{bucket}.{key}"
+
+
+async def reply_to(request: Coroutine[Any, Any, Any]) -> Reply:
+    """Await a request in its own task, because on Python 3.11 it drops a cancellation that arrives with its reply."""
+    (message,) = await asyncio.gather(request)
+    return dict(json.loads(message.data))
+
+
+def error_code(reply: Reply) -> int:
+    return int(reply.get("error", {}).get("err_code", 0))
+
+
+def temporary(reply: Reply) -> bool:
+    return error_code(reply) == NO_LEADER or reply.get("error", {}).get("code") in (408, 429)
+
+
+class Contender:
+    """One acquisition. Its id is never used again, so a delayed request cannot affect another."""
+
+    def __init__(self, nc: Connection, bucket: str, key: str, ttl: float) -> None:
+        self.nc, self.bucket, self.key, self.ttl = nc, bucket, key, ttl
+        self.name = f"{bucket} > {key}"
+        self.subject = key_subject(bucket, key)
+        self.obstacle = "the server has not answered"  # why the lock has not been acquired yet
+        self._id = uuid.uuid4().hex
+        self._unanswered = 0  # acquires that may still reach the server
+        self._joined = False
+        self._unserved = 0  # acquires without a responder, although the bucket answered
+
+    async def acquire(self, value: str, once: bool) -> Grant:
+        """Repeat the request, which keeps the place in the queue, until the lock is held."""
+        request: dict[str, Any] = {"id": self._id, "ttl": int(self.ttl) * NANOSECONDS, "value": value, "try": once}
+        wait, timeout, stale_grants = 0.0, FIRST_TIMEOUT, 0
+        while True:
+            sent = monotonic()
+            self._unanswered += 1
+            reply = await self._ask(f"CLEAT.LOCK.ACQUIRE.{self.bucket}.{self.key}", request, wait + timeout)
+            if not reply:
+                timeout = min(2 * timeout, max(self.ttl / 2, FIRST_TIMEOUT), 30)
+                await self._check_server()
+                await asyncio.sleep(RETRY_PAUSE)
+                continue
+            self._unanswered -= 1
+            self._joined |= "lease" in reply
+            self._check_reply(reply)
+            match reply.get("state"):
+                case "busy":
+                    raise self._failure(LockBusy, "it is taken")
+                case "held" if monotonic() - sent < self.ttl / 2:
+                    return Grant(reply["token"], reply["lease"], sent)
+                case "held":  # Too little of the lease is left to start work. The next request renews it.
+                    stale_grants += 1
+                    if stale_grants == 3:
+                        raise self._failure(LockTimeout, "replies take more than half of the TTL; raise the TTL")
+                case "waiting":
+                    self.obstacle = "it is taken"
+                    wait = min(self.ttl / 5, 5)
+                    request["wait"] = int(wait * NANOSECONDS)
+                    # If the bucket is restored and forgets its holder, these make the server wait for that holder.
+                    request.setdefault("epoch", reply["epoch"])
+                    request["holder_ttl"] = max(request.get("holder_ttl", 0), reply.get("holder_ttl", 0))
+                case _:
+                    self.obstacle = reply.get("error", {}).get("description", "the place in the queue was lost")
+                    await asyncio.sleep(RETRY_PAUSE)
+
+    async def renew(self) -> Reply:
+        """Return the contender's status, which is empty if it is not known."""
+        request = {"locks": [{"key": self.key, "id": self._id}]}
+        reply = await self._ask(f"CLEAT.LOCK.RENEW.{self.bucket}", request, self.ttl)
+        return {"state": "lost"} if error_code(reply) == NO_BUCKET else reply.get("locks", [{}])[0]
+
+    async def release(self) -> None:
+        """Retry until the server has answered, or the lease has expired anyway."""
+        # A hung server may still deliver an unanswered acquire. A final release makes the cluster ignore it.
+        final = self._unanswered > 0
+        if not final and not self._joined:
+            return
+        end, timeout = monotonic() + max(self.ttl, 60 if final else 0), FIRST_TIMEOUT
+        with suppress(LockError):  # The connection is closed or denied, so the lease expires.
+            while monotonic() < end:
+                request = {"id": self._id, "final": True} if final else {"id": self._id}
+                reply = await self._ask(f"CLEAT.LOCK.RELEASE.{self.bucket}.{self.key}", request, timeout)
+                if final and error_code(reply) == UNKNOWN_FIELD:  # The server runs cleat 0.6.
+                    final = False
+                elif reply and not temporary(reply):
+                    return
+                else:
+                    timeout = min(2 * timeout, 10)
+                    await asyncio.sleep(RETRY_PAUSE)
+
+    async def _ask(self, subject: str, request: object, timeout: float) -> Reply:
+        """Return an empty reply if there was none, and raise LockError if there never will be one."""
+        earlier = self.nc.last_error
+        try:
+            return await reply_to(self.nc.request(f"$JS.API.{subject}", json.dumps(request).encode(), timeout=timeout))
+        except Exception as error:
+            if self.nc.is_closed:
+                raise self._failure(LockError, "the connection is closed") from error
+            # nats-py lets a denied request time out, and reports the denial on the connection.
+            latest = self.nc.last_error
+            if latest is not earlier and f'publish to "$js.api.{subject.lower()}"' in str(latest).lower():
+                raise self._failure(LockError, str(latest)) from error
+            self.obstacle = f"the server has not answered ({str(error) or type(error).__name__})"
+            return {}
+
+    async def _check_server(self) -> None:
+        """Distinguish an outage from nats-server, which ignores lock requests, and from an older cleat."""
+        if self._joined:
+            return
+        no_responders = "no responders" in self.obstacle
+        info: Reply = {}
+        with suppress(LockError):  # A user can lock without this permission.
+            info = await self._ask(f"STREAM.INFO.KV_{self.bucket}", {}, FIRST_TIMEOUT)
+        if not info or temporary(info) or info.get("error", {}).get("code") == 403:
+            return
+        self._check_reply(info)
+        if no_responders:  # Once proves nothing, because the server may have just started.
+            self._unserved += 1
+        if "cleat_history" not in info or self._unserved > 1:
+            self._unanswered = 0  # There is nothing to release.
+            raise self._failure(LockUnsupported, "the server must be cleat 0.6 or later")
+
+    def _check_reply(self, reply: Reply) -> None:
+        """Raise LockError if repeating an acquire will not help."""
+        if reply.get("reason") == "occupied":
+            advice = "the key holds data, which a lock never replaces; lock another key, or delete this one"
+            raise self._failure(KeyOccupied, advice)
+        if "error" not in reply or temporary(reply):
+            return
+        code = error_code(reply)
+        if code == NO_BUCKET:
+            raise self._failure(LockError, "the bucket does not exist")
+        raise self._failure(LockUnsupported if code == CANNOT_KEEP_LOCK else LockError, reply["error"]["description"])
+
+    def _failure(self, kind: type[LockError], cause: str) -> LockError:
+        return kind(f"cannot lock {self.name}: {cause}")
