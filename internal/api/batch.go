@@ -11,11 +11,15 @@ var (
 	ErrBatchPartInvalid = define(20033, 400, "invalid batch part: {reason}")
 )
 
-// Conditions in a bucket's atomic batch. Both are values of standard headers that no other server can match, so an older
+// Conditions in a bucket's atomic batch. All are values of standard headers that no other server can match, so an older
 // server refuses the batch instead of ignoring the condition (ADR 61).
 const (
 	// Absent, as Nats-Expected-Last-Subject-Sequence, requires that a key has no value: it is new, deleted or expired.
 	Absent = "absent"
+	// NoPutsAfter, followed by a revision, is the condition of a check whose subject is a filter. No matching key may have
+	// a value from a later revision, except the keys of leases, sessions and locks. If too many matching entries are
+	// later, the check fails whatever they are, and the client repeats it with a newer revision.
+	NoPutsAfter = "no-puts-after:"
 	// CheckOnly, as Nats-Expected-Stream, marks a message that is not stored. Stream names cannot contain a dot.
 	CheckOnly = "cleat.check"
 )

@@ -36,6 +36,8 @@ type Op struct {
 	Revision *uint64 // the revision that the key must have; 0 means no entry, not even a marker
 	Absent   bool    // the key must have no value: it is new or deleted
 
+	NoPutsAfter *uint64 // for a NativeCheck whose Key is a filter; see api.NoPutsAfter
+
 	NativeCheck bool // fail with ErrNoNativeChecks where the check would need a write to carry it
 	Splittable  bool // a value that fits the size limits only without the batch headers is sent in parts
 }
@@ -107,7 +109,8 @@ func members(ops []Op) []member {
 	carrier := Op{Key: ops[max(0, slices.IndexFunc(ops, writes))].Key, CheckOnly: true}
 	for _, op := range ops {
 		if op.CheckOnly {
-			checks = append(checks, member{Op{Key: carrier.Key, CheckOnly: true, Revision: op.Revision, Absent: op.Absent}, op.Key})
+			check := Op{Key: carrier.Key, CheckOnly: true, Revision: op.Revision, Absent: op.Absent, NoPutsAfter: op.NoPutsAfter}
+			checks = append(checks, member{check, op.Key})
 		} else {
 			stores = append(stores, member{Op: op})
 		}
@@ -132,6 +135,9 @@ func (b *Bucket) commit(ctx context.Context, batch []member) (revision uint64, e
 		}
 		if op.Absent {
 			m.Header.Set(header.ExpectedSubjectSeq, api.Absent)
+		}
+		if op.NoPutsAfter != nil {
+			m.Header.Set(header.ExpectedSubjectSeq, api.NoPutsAfter+strconv.FormatUint(*op.NoPutsAfter, 10))
 		}
 		if op.about != "" {
 			m.Header.Set(jetstream.ExpectedLastSubjSeqSubjHeader, b.ReadSubject(op.about))

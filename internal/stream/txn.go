@@ -70,6 +70,9 @@ func renumber(writes []publishParts) {
 // expireForChecks is expireForWrite for the keys of checks.
 func (a *apply) expireForChecks(checks []publishParts, r *Result) error {
 	for i := 0; i < len(checks) && r.Err == nil && a.overdue(); i++ {
+		if _, ofFilter := NoPutsAfter(checks[i].data); ofFilter {
+			continue // An overdue value causes only a conflict.
+		}
 		key := checks[i].subject
 		if err := a.expireForWrite(publishParts{subject: key, header: header.Add(nil, header.ExpectedSubject, string(key))}, r); err != nil {
 			return err
@@ -78,8 +81,11 @@ func (a *apply) expireForChecks(checks []publishParts, r *Result) error {
 	return nil
 }
 
-// checkCondition sets r.Err unless a subject satisfies a condition; see ValidCondition.
+// checkCondition sets r.Err unless a subject satisfies a condition; see ValidCondition and NoPutsAfter.
 func (a *apply) checkCondition(name string, condition []byte, r *Result) error {
+	if revision, ok := NoPutsAfter(condition); ok {
+		return a.checkNoPuts(name, revision, r)
+	}
 	state, _ := a.tx.Subject(name)
 	want, holds := parseUint(condition)
 	switch {

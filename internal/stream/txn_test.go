@@ -80,3 +80,31 @@ func TestOlderBatchesRefuseConditions(t *testing.T) {
 		}
 	}
 }
+
+func TestTxnCheckOfAFilter(t *testing.T) {
+	w := newWorld(t)
+	w.configure(`{"max_msgs_per_subject":2}`)
+	const deleted = "KV-Operation: DEL"
+	markers := make([]member, filterCheckMax+1)
+	for i := range markers {
+		markers[i] = member{fmt.Sprint("a.in.", i), deleted, ""}
+	}
+	for i, c := range []struct {
+		writes []member
+		holds  bool
+	}{
+		{[]member{{"a.in.new", "", "v"}}, false},
+		{[]member{{"a.out", "", "v"}}, true},
+		{[]member{{"a.in.brief", "", "v"}, {"a.in.brief", deleted, ""}}, true},
+		{[]member{{"a.in.lock", "Cleat-Lock: x", "v"}, {"a.in.lock._cleat.queue", "", "v"}}, true},
+		{[]member{{"a.in.lock", deleted, ""}, {"a.in.new", "", "w"}}, false},
+		{markers[1:], true},
+		{markers, false},
+	} {
+		check := member{"a.in.>", "", fmt.Sprint(api.NoPutsAfter, w.s.engine.State().LastSeq)}
+		results := w.apply(txnOf(nil, c.writes), txnOf([]member{check}, nil))
+		if results[0].Err != nil || (results[1].Err == nil) != c.holds {
+			t.Errorf("case %d: %v", i, results)
+		}
+	}
+}

@@ -86,6 +86,8 @@ const (
 	FormatLocks = 13 // the state machine keeps locks and their queues
 
 	FormatSafeLocks = 14 // locks never replace data, ignore delayed requests, and remove their own revisions
+
+	FormatFilterChecks = 14 // a transaction can check that a filter has no new keys
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
@@ -123,6 +125,7 @@ var Protections = []Protection{
 	{FormatEvents, "records of stream purges and edits in a bucket's log"},
 	{FormatSteps, "expiry and trimming in small steps, and strict resumes that are refused only for the watched keys"},
 	{FormatCompaction, "compaction of delete markers by the server, which buckets cannot enable yet"},
+	{FormatFilterChecks, "pruning imports that detect a key which is created at the same moment"},
 }
 
 // FormatOf returns the format that a stream with this configuration requires.

@@ -62,6 +62,8 @@ type atomicBatch struct {
 	txn     bool // see Handler.transacts
 	checks  batchBody
 	checked uint64 // checks have a batch sequence, but do not count as members
+
+	checksFilter bool
 }
 
 // failedBatches remembers why batches failed at a message without a reply subject, until a later message, usually the

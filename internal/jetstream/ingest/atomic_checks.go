@@ -32,12 +32,14 @@ func (g *Handler) create(m *broker.Msg, w *publishWaiter) {
 type check struct {
 	subject   string
 	condition []byte // nil if it checks nothing; clients detect an older server with such a message
+	ofFilter  bool   // see api.NoPutsAfter
 }
 
 // parseCheck validates and authorizes a check. Its key is that of the expected subject header, because a sender may
 // check keys to which it may not publish.
 func (g *Handler) parseCheck(m *broker.Msg, h *stream.Header, at position) (c check, refused *api.Error) {
-	c = check{string(h.ExpectedSubject), h.ExpectedSubjectSeq}
+	c = check{subject: string(h.ExpectedSubject), condition: h.ExpectedSubjectSeq}
+	_, c.ofFilter = stream.NoPutsAfter(c.condition)
 	switch {
 	case at.part || len(m.Data) > 0 || h.Marker != header.Value:
 		return c, api.ErrConditionInvalid.With("a check stores nothing, so it cannot have a value or an operation")
@@ -45,13 +47,16 @@ func (g *Handler) parseCheck(m *broker.Msg, h *stream.Header, at position) (c ch
 		return c, api.ErrConditionInvalid.With("a message id, a lease or a condition on the whole bucket belongs on a write, not on a check")
 	case c.subject == "" && c.condition == nil:
 		return c, nil
-	case !stream.ValidCondition(c.condition):
+	case c.ofFilter && !g.opts.Understands(meta.FormatFilterChecks):
+		return c, api.ErrConditionInvalid.With("a check of a filter needs cluster format 14: upgrade all servers and finalize the upgrade")
+	case !c.ofFilter && !stream.ValidCondition(c.condition):
 		return c, api.ErrConditionInvalid.With(header.ExpectedSubjectSeq + " must be a revision or " + api.Absent)
 	case c.subject == "":
 		c.subject = m.Subject
 	}
 	// A mistyped subject would otherwise always be absent.
-	if !subject.ValidLiteral(c.subject) || !api.SubjectsOverlap(g.stream.Config().Subjects, []string{c.subject}) {
+	valid := subject.ValidLiteral(c.subject) || c.ofFilter && subject.Valid(c.subject)
+	if !valid || !api.SubjectsOverlap(g.stream.Config().Subjects, []string{c.subject}) {
 		return c, api.ErrConditionInvalid.With(fmt.Sprintf("%.100q is not the subject of a key in this bucket; use $KV.BUCKET.KEY", c.subject))
 	}
 	if by := g.opts.Server.SenderOf(m); by.Restricted() && !by.MayRead(&api.StreamSource{Name: g.stream.Name()}, c.subject) {
@@ -69,6 +74,10 @@ func (b *atomicBatches) addCheck(one *atomicBatch, m *broker.Msg, h *stream.Head
 	if one.checked++; c.condition == nil {
 		return nil
 	}
+	if c.ofFilter && one.checksFilter { // The limit bounds the work of one command.
+		return api.ErrConditionInvalid.With("a transaction can check only one filter")
+	}
+	one.checksFilter = one.checksFilter || c.ofFilter
 	before := one.checks.size
 	one.checks.add(c.subject, nil, c.condition)
 	return b.hold(one, one.checks.size-before)
