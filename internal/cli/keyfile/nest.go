@@ -203,6 +203,11 @@ func (o Nesting) selects(key string) bool { return o.Selects == nil || o.Selects
 
 func (o Nesting) selectsItems(s *slot) bool { return o.selects(Join(s.key, "0")) }
 
+// expectsKeys reports whether the shape names a selected key at or below s.
+func (o Nesting) expectsKeys(s *slot) bool {
+	return s.expectsValue() && o.selects(s.key) || slices.ContainsFunc(s.items, o.expectsKeys)
+}
+
 func (o Nesting) buildScalar(s *slot) (*node, error) {
 	if n := scalar(s.shape.Kind, *s.value, o.Format); n != nil {
 		return n, nil
@@ -229,8 +234,8 @@ func (o Nesting) buildContainer(s *slot) (*node, error) {
 		return cmp.Or(cmp.Compare(a.index(), b.index()), strings.Compare(a.segment, b.segment))
 	})
 	for _, item := range s.items {
-		if n.Kind == kindList && item.shape.hasKeys() && !item.filled() {
-			continue // The element was deleted, so its nulls and empty lists go too.
+		if !item.filled() && (n.Kind == kindList && item.shape.hasKeys() || item.shape.Kind == kindMapping && o.expectsKeys(item)) {
+			continue // The element or the section was deleted, so its nulls and empty lists go too.
 		}
 		built, err := o.build(item)
 		if err != nil {
