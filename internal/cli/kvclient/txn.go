@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -37,9 +38,11 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 	bucket = b.Name
 	ops := c.ops(steps)
 	var puts []overwrite
+	values := keyfile.Keys{}
 	for _, op := range ops {
 		if !op.CheckOnly && op.Operation == kv.Put {
 			puts = append(puts, overwrite{natskv.Entry{Key: op.Key}, op.Header})
+			values[op.Key] = op.Value
 		}
 	}
 	store.readPriors(ctx, puts)
@@ -59,6 +62,7 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 		return nil, Explain(err, bucket, "")
 	}
 	c.warnOfLifetimes(ctx, b, puts)
+	store.warnOfTypes(ctx, values)
 	changes := len(slices.DeleteFunc(ops, func(op natskv.Op) bool { return op.CheckOnly }))
 	return &TxnResult{Bucket: bucket, Revision: revision, Changes: uint64(changes)}, nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -114,6 +115,7 @@ func (w *Writer) write(ctx context.Context, e natskv.Entry, expected *uint64) (u
 	revision, err := w.send(ctx, e, expected)
 	if err == nil {
 		w.client.warnOfLifetimes(ctx, w.bucket, puts)
+		w.warnOfTypes(ctx, keyfile.Keys{e.Key: e.Value})
 	}
 	return revision, err
 }
