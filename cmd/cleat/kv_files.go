@@ -8,6 +8,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -138,6 +139,24 @@ func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error
 		fmt.Fprintf(cli.Stderr, "cleat: warning: %s: skipped the invalid key %q\n", file, key)
 	}
 	return f, nil
+}
+
+// enclosingShape returns the shape above the prefix that covers the file's keys, or nil. existing are the keys that the
+// bucket has below the prefix.
+func (o *fileFlags) enclosingShape(ctx context.Context, search kvclient.ShapeSearch, existing keyfile.Keys) (jetstream.KeyValueEntry, error) {
+	scope := keyfile.Join(o.Prefix, ">")
+	if o.Prefix == "" || existing.Covering(scope) != "" {
+		return nil, nil
+	}
+	search.Insist = o.Nested
+	shape, unreadable, err := search.Covering(ctx, scope)
+	if unreadable != "" && o.Nested && len(existing) > 0 {
+		note("warning: " + o.Prefix + " is treated as a file of its own, because the user may not read the shape " + unreadable)
+	}
+	if shape == nil || keyfile.PrefixOf(shape.Key()) == o.Prefix {
+		return nil, err
+	}
+	return shape, nil
 }
 
 // refused explains why the file that was read last is refused.

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // changeRecord is one key that an import has changed, or would change.
@@ -36,6 +37,9 @@ type importOptions struct {
 	input      fileFlags
 	prune      string
 	force, dry bool
+
+	enclosing string // the key of the shape of which the file is a section
+	separate  bool   // the file gets a shape of its own, because the enclosing one cannot be changed
 }
 
 func newImportCommand(k *kvCommand) *cobra.Command {
@@ -91,6 +95,20 @@ func (o *importOptions) run(ctx context.Context, r *clientRun, args []string) er
 	if err != nil {
 		return err
 	}
+	err = o.importFile(ctx, r, bucket, file)
+	if errors.Is(err, kvclient.ErrEnclosingShape) {
+		o.separateShape(err)
+		err = o.importFile(ctx, r, bucket, file) // It previews and asks again.
+	}
+	return err
+}
+
+func (o *importOptions) separateShape(reason error) {
+	note(fmt.Sprintf("warning: the section gets a shape of its own, because the import cannot change %s: %v", o.enclosing, reason))
+	o.enclosing, o.separate = "", true
+}
+
+func (o *importOptions) importFile(ctx context.Context, r *clientRun, bucket string, file *keyfile.File) error {
 	plan, err := o.plan(ctx, r, bucket, file)
 	if err != nil {
 		return err
@@ -103,7 +121,7 @@ func (o *importOptions) run(ctx context.Context, r *clientRun, args []string) er
 		}
 	}
 	if !r.out.Structured() {
-		showPlan(r, plan.Changes, len(file.Keys))
+		showPlan(r, plan.Changes, plan.Wanted)
 	}
 	if err = o.apply(ctx, r, bucket, plan); errors.Is(err, kvclient.ErrNotAtomic) {
 		err = o.apply(ctx, r, bucket, plan) // It warns and asks again.
@@ -128,7 +146,11 @@ func (o *importOptions) plan(ctx context.Context, r *clientRun, bucket string, f
 	for _, key := range file.Skipped { // It is in the file, so it must not be pruned.
 		delete(entries, keyfile.Join(o.input.Prefix, key))
 	}
-	plan, err := r.NewImport(ctx, bucket, scope, entries, file.Keys, prune)
+	wanted, err := o.wanted(ctx, r, bucket, file, entries, prune)
+	if err != nil {
+		return nil, err
+	}
+	plan, err := r.NewImport(ctx, bucket, scope, entries, wanted, prune)
 	if err != nil {
 		return nil, err
 	}
@@ -136,17 +158,17 @@ func (o *importOptions) plan(ctx context.Context, r *clientRun, bucket string, f
 	for _, change := range plan.Changes {
 		delete(leftover, change.Key)
 	}
-	maps.DeleteFunc(leftover, func(key string, _ []byte) bool { return file.Keys[key] != nil })
-	shape := keyfile.Join(o.input.Prefix, keyfile.ShapeKey)
+	maps.DeleteFunc(leftover, func(key string, _ []byte) bool { return wanted[key] != nil })
 	if o.input.Nested {
 		existing = leftover // A value may become a mapping if its key is pruned.
-	} else if existing[shape] != nil && file.Keys[shape] == nil {
-		note("warning: " + shape + " describes an earlier file; to update it for export --nested, pass --nested")
 	}
 	if err := file.CheckParents(existing); err != nil {
 		return nil, o.input.refused(err)
 	}
-	if problems := plan.ExceededLimits(); len(problems) > 0 {
+	if problems := plan.ExceededLimits(); len(problems) > 0 && o.enclosing != "" && strings.HasPrefix(problems[0], o.enclosing+":") {
+		o.separateShape(errors.New("it would exceed a size limit"))
+		return o.plan(ctx, r, bucket, file)
+	} else if len(problems) > 0 {
 		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the import exceeds a size limit"),
 			Hints: append(firstLines(problems), "nothing was changed")}
 	}
@@ -159,12 +181,57 @@ func (o *importOptions) plan(ctx context.Context, r *clientRun, bucket string, f
 	return plan, nil
 }
 
+// wanted returns the keys of the file, with its shape in the right place. If that is an enclosing shape, it adds the
+// shape's entry to entries.
+func (o *importOptions) wanted(ctx context.Context, r *clientRun, bucket string, file *keyfile.File,
+	entries map[string]jetstream.KeyValueEntry, prune string) (wanted keyfile.Keys, err error) {
+	scope, own := keyfile.Join(o.input.Prefix, ">"), keyfile.Join(o.input.Prefix, keyfile.ShapeKey)
+	existing := kvclient.Values(entries)
+	shapes := existing.Shapes()
+	maps.DeleteFunc(shapes, func(key string, _ []byte) bool { return key != own && prune != "" && subject.Match(prune, key) })
+	var outer jetstream.KeyValueEntry
+	if !o.separate {
+		if outer, err = o.input.enclosingShape(ctx, kvclient.ShapeSearch{Client: r.Client, Bucket: bucket}, existing); err != nil {
+			return nil, err
+		}
+	}
+	if outer != nil {
+		shapes[outer.Key()] = outer.Value()
+	}
+	if !o.input.Nested {
+		if key := shapes.Covering(scope); key != "" && file.Keys[own] == nil {
+			note("warning: " + key + " describes an earlier file; to update it for export --nested, pass --nested")
+		}
+		if err := shapes.CheckTypes(file.Keys); err != nil {
+			note("warning: " + err.Error())
+		}
+		return file.Keys, nil
+	}
+	wanted, err = file.Keys.PlaceShape(o.input.Prefix, shapes)
+	if outer == nil {
+		return wanted, err
+	}
+	o.enclosing = outer.Key()
+	if err != nil {
+		o.separateShape(err)
+		return o.wanted(ctx, r, bucket, file, entries, prune)
+	}
+	entries[o.enclosing] = outer
+	if wanted.Incomplete(scope) != "" {
+		note("warning: exports keep waiting, because " + o.enclosing + " records an incomplete import or rollback of more than this section")
+	}
+	return wanted, nil
+}
+
 func (o *importOptions) apply(ctx context.Context, r *clientRun, bucket string, plan *kvclient.Import) error {
 	if plan.NotAtomic != "" {
 		if err := r.out.Flush(); err != nil { // The warning must not scroll away above a long preview.
 			return err
 		}
 		note("warning: this import is not atomic, so readers may see a part of it: " + plan.NotAtomic)
+		if plan.Guarded() {
+			note("exports keep their files until it is complete, unless they run cleat 0.6 or older")
+		}
 	}
 	if o.dry || len(plan.Changes) == 0 {
 		return reportImport(r, bucket, plan.Changes, nil)
@@ -191,6 +258,9 @@ func showPlan(r *clientRun, changes []kvclient.Change, wanted int) {
 		}
 		if c.After != nil {
 			values = append(values, preview(c.After))
+		}
+		if keyfile.Outline(c.Key, c.After) != nil {
+			values = []string{"the file's names, order and types"}
 		}
 		r.out.Printf("%s %s: %s\n", marks[c.Kind()], c.Key, strings.Join(values, " -> "))
 	}
@@ -229,7 +299,7 @@ func reportImport(r *clientRun, bucket string, changes []kvclient.Change, result
 			text := err.Error()
 			if errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
 				text = "changed by another client after the preview"
-			} else if natskv.WrongRevision(err) {
+			} else if natskv.Classify(err) == natskv.ClassConflict {
 				text = "a key of the import was changed by another client after the preview"
 			} else if first == nil && !errors.Is(err, kvclient.ErrSkipped) {
 				first = kvclient.Explain(err, bucket, c.Key)

@@ -3,6 +3,7 @@ package keyfile
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -88,6 +89,28 @@ func WithSection(shapeKey string, value []byte, prefix string, section []byte) (
 	}
 	n.Kind, n.Quote, n.Items = part.Kind, "", part.Items
 	return encodeShape(&s.node, s.marksBeyond(Join(prefix, ">"))), nil
+}
+
+// PlaceShape returns the keys of a nested file at prefix, with its shape stored where the bucket's shapes require it. If
+// the file is a section of another, the enclosing shape takes the place of its own. A shape below prefix would override
+// the file's, so it is updated too, unless it also describes other keys.
+func (keys Keys) PlaceShape(prefix string, shapes Keys) (placed Keys, err error) {
+	own, scope := Join(prefix, ShapeKey), Join(prefix, ">")
+	placed = maps.Clone(keys)
+	for key, value := range shapes { // order: into a map
+		if key == own || !subject.Match(scope, key) {
+			continue
+		}
+		foreign := slices.ContainsFunc(Keys{key: value}.Named(scope), func(named string) bool { return keys[named] == nil })
+		if section := SectionOf(own, keys[own], PrefixOf(key)); section != nil && !foreign {
+			placed[key] = section
+		}
+	}
+	if enclosing := shapes.Covering(scope); enclosing != "" && enclosing != own {
+		delete(placed, own)
+		placed[enclosing], err = WithSection(enclosing, shapes[enclosing], prefix, keys[own])
+	}
+	return placed, err
 }
 
 // RestoreShape returns the value of a shape key after a rollback of the keys of a filter: now, with the parts that the

@@ -5,9 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
 // ShapeKey is the last token of the key that describes the structure of the keys beside and below it.
@@ -99,6 +102,37 @@ func parseShape(data []byte) (*storedShape, error) {
 		return nil, errors.New("is not a valid shape: import the file again with --nested")
 	}
 	return &s, nil
+}
+
+// Outline returns a shape as text with one line for each value, or nil if key is not that of a valid shape.
+func Outline(key string, value []byte) []byte {
+	if !IsShapeKey(key) {
+		return nil
+	}
+	s, err := parseShape(value)
+	if err != nil {
+		return nil
+	}
+	var text []byte
+	for _, filter := range slices.Sorted(maps.Keys(s.Incomplete)) {
+		text = fmt.Appendf(text, "%s: incomplete\n", filter)
+	}
+	return s.outline(text, PrefixOf(key))
+}
+
+func (n *node) outline(text []byte, key string) []byte {
+	text = fmt.Appendf(text, "%s: %s", cmp.Or(key, "."), n.Kind)
+	if n.Quote != "" {
+		text = fmt.Appendf(text, " in %s...%[1]s", n.Quote)
+	}
+	if n.Key != "" || n.PlainName {
+		text = fmt.Appendf(text, ", named %s", n.NameQuote+escape.Line(n.Name)+n.NameQuote)
+	}
+	text = append(text, '\n')
+	for i, item := range n.Items {
+		text = item.outline(text, Join(key, n.segment(i)))
+	}
+	return text
 }
 
 // IsShapeKey reports whether the last token of a key is ShapeKey.

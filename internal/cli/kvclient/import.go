@@ -100,7 +100,7 @@ func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys,
 		if _, keep := wanted[key]; keep || !c.Exists() || !keyfile.Storable(key) || prune == "" || !subject.Match(prune, key) {
 			continue
 		}
-		if own, ok := e.(*Entry); ok && own.Leased {
+		if isLeased(e) {
 			leased = append(leased, key)
 		} else {
 			changes = append(changes, c)
@@ -109,6 +109,12 @@ func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys,
 	slices.Sort(leased)
 	slices.SortFunc(changes, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
 	return changes, leased
+}
+
+// isLeased reports whether a value belongs to a lease, a session or a lock.
+func isLeased(e jetstream.KeyValueEntry) bool {
+	own, ok := e.(*Entry)
+	return ok && own.Leased || strings.Contains(e.Key(), "._cleat.")
 }
 
 // ChangeResult is the outcome of one Change.

@@ -6,40 +6,51 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // ErrNotAtomic means that an import has changed nothing, and is possible only with single writes. Import.NotAtomic has
 // the reason.
 var ErrNotAtomic = errors.New("the import cannot be one transaction")
 
+// ErrEnclosingShape means that an import of a section has changed nothing, because the user may not write the shape of
+// the enclosing file.
+var ErrEnclosingShape = errors.New("the user may not write it")
+
 // Import is the plan that gives a bucket the keys of a file.
 type Import struct {
 	Changes   []Change
+	Wanted    int      // the number of keys that are created, updated or equal
 	Leased    []string // the keys that the prune spares
-	NotAtomic string   // why Apply writes the keys one by one, or ""
+	NotAtomic string   // why Apply needs more than one transaction, or ""
 
 	writer    *Writer
 	origin    *natskv.Bucket // takes the transaction
 	scope     string
+	prune     string
+	revision  uint64   // the newest that the plan has seen in scope
+	keyByKey  bool     // transactions are impossible
 	writers   int      // the number of concurrent single writes
 	unchanged []Change // the file's keys that already have their values
 }
 
 // NewImport plans an import. entries are the latest ones that match scope, with markers; see PlanImport for the rest.
+// entries and wanted may also have the enclosing shape of scope, in which only the part for scope may differ.
 func (c Client) NewImport(ctx context.Context, bucket, scope string, entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys, prune string) (*Import, error) {
 	w, err := c.Writable(ctx, bucket)
 	if err != nil {
 		return nil, Explain(err, bucket, "")
 	}
-	p := &Import{writer: w, scope: scope, writers: writersMax}
+	p := &Import{Wanted: len(wanted), writer: w, scope: scope, prune: prune, writers: writersMax}
+	p.advance(entries)
 	if p.Changes, p.Leased = PlanImport(entries, wanted, prune); len(p.Changes) == 0 {
 		return p, nil
 	}
@@ -56,9 +67,9 @@ func (c Client) NewImport(ctx context.Context, bucket, scope string, entries map
 	case natskv.Temporary(err):
 		return nil, Explain(err, bucket, "")
 	case err != nil, mirror != nil && mirror.Name != p.origin.Info.Config.Name:
-		p.NotAtomic = "a transaction cannot reach the origin of mirror " + bucket
+		p.keyByKey, p.NotAtomic = true, "a transaction cannot reach the origin of mirror "+bucket
 	case !p.origin.HasBatches():
-		p.NotAtomic = "the server has no transactions"
+		p.keyByKey, p.NotAtomic = true, "the server has no transactions"
 	case len(p.Changes) > rollbackChangesMax, size > rollbackBytesMax:
 		p.NotAtomic = fmt.Sprintf("a transaction holds at most %s changes and %d MiB", cli.Comma(rollbackChangesMax), rollbackBytesMax>>20)
 	}
@@ -69,8 +80,11 @@ func (c Client) NewImport(ctx context.Context, bucket, scope string, entries map
 // theirs in the results. After ErrNotAtomic, the caller may tell the user and call Apply again.
 func (p *Import) Apply(ctx context.Context) (results []ChangeResult, err error) {
 	if p.NotAtomic != "" {
-		results = p.applyEach(ctx)
-	} else if results, err = p.applyAll(ctx); err != nil {
+		results, err = p.applyInParts(ctx)
+	} else {
+		results, err = p.applyAll(ctx)
+	}
+	if err != nil {
 		return results, err
 	}
 	c := p.writer.client
@@ -90,65 +104,34 @@ func (p *Import) Apply(ctx context.Context) (results []ChangeResult, err error) 
 }
 
 func (p *Import) applyAll(ctx context.Context) ([]ChangeResult, error) {
-	revision, err := p.commit(ctx)
-	if p.NotAtomic = p.obstacle(ctx, err); p.NotAtomic != "" {
-		return nil, ErrNotAtomic
+	t := importTxn{Import: p, writes: p.Changes, checks: p.unchanged, first: true}
+	results, err := t.commit(ctx)
+	if p.deniesEnclosing(err) {
+		return nil, ErrEnclosingShape
 	}
-	results := make([]ChangeResult, len(p.Changes))
-	for i := range results {
-		if results[i].Err = err; err == nil && p.Changes[i].After != nil {
-			results[i].Revision = revision - uint64(len(results)-1-i)
-		}
+	if reason := p.obstacle(ctx, err); reason != "" {
+		p.keyByKey, p.NotAtomic = true, reason
+		return nil, ErrNotAtomic
 	}
 	return results, p.explain(ctx, err)
 }
 
-var errModified = &natskv.Kind{Class: natskv.ClassConflict, Text: "another client changed a key after the preview"}
+// encloses reports whether a change is that of the enclosing shape.
+func (p *Import) encloses(c Change) bool { return !subject.Match(p.scope, c.Key) }
 
-func (p *Import) commit(ctx context.Context) (uint64, error) {
-	c := p.writer.client
-	c.Tolerate("STREAM.UPDATE") // See natskv.ErrAtomicDenied.
-	var ops []natskv.Op
-	for _, change := range p.Changes {
-		op := natskv.Op{Key: change.Key, Value: change.After, Header: c.header(), Splittable: true}
-		if change.After == nil {
-			op.Operation = kv.Delete
-		}
-		if op.Absent = change.Before != nil && !change.Exists(); !op.Absent { // A marker may be compacted at any time.
-			op.Revision = new(change.revision())
-		}
-		ops = append(ops, op)
-	}
-	for _, same := range p.unchanged {
-		ops = append(ops, natskv.Op{Key: same.Key, Revision: new(same.revision()), CheckOnly: true, NativeCheck: true})
-	}
-	revision, err := p.origin.Commit(ctx, ops)
-	checksRefused := errors.Is(err, natskv.ErrNoNativeChecks) || errors.Is(err, natskv.ErrCheckDenied) ||
-		tooLarge(err) || natskv.HasCode(err, api.ErrAtomicTooLarge.ErrCode)
-	if !checksRefused || len(p.unchanged) == 0 {
-		return revision, err
-	}
-	// The writes are still one transaction, and the other keys are compared just before it.
-	if modified, err := p.modified(ctx); err != nil {
-		return 0, err
-	} else if len(modified) > 0 {
-		return 0, errModified
-	}
-	return p.origin.Commit(ctx, ops[:len(p.Changes)])
+// deniesEnclosing reports whether err denies the change of the enclosing shape. A denial names its key.
+func (p *Import) deniesEnclosing(err error) bool {
+	i := slices.IndexFunc(p.Changes, p.encloses)
+	return i >= 0 && natskv.Denied(err) && strings.Contains(err.Error(), p.Changes[i].Key)
 }
 
-// modified returns the keys of the plan that have changed since it was made.
-func (p *Import) modified(ctx context.Context) (keys []string, err error) {
-	entries, err := p.writer.client.Entries(ctx, p.writer.bucket.Name, p.scope, false)
-	if err != nil {
-		return nil, err
-	}
-	for _, then := range slices.Concat(p.Changes, p.unchanged) {
-		if now := entries[then.Key]; then.Exists() != (now != nil) || now != nil && now.Revision() != then.revision() {
-			keys = append(keys, then.Key)
+// advance records that the plan agrees with entries.
+func (p *Import) advance(entries map[string]jetstream.KeyValueEntry) {
+	for key, e := range entries { // order: a maximum
+		if subject.Match(p.scope, key) {
+			p.revision = max(p.revision, e.Revision())
 		}
 	}
-	return keys, nil
 }
 
 // obstacle returns a reason if the server has refused the transaction as such, and would accept each of its writes. A
@@ -177,7 +160,10 @@ func (p *Import) explain(ctx context.Context, err error) error {
 		return nil
 	case natskv.Classify(err) == natskv.ClassConflict:
 		e := &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("nothing was changed: %w", errModified)}
-		keys, _ := p.modified(ctx) // A failure costs only the names.
+		var keys []string
+		if modified, ok := errors.AsType[*modifiedError](err); ok {
+			keys = modified.keys
+		}
 		for _, key := range keys[:min(len(keys), 10)] {
 			e.Hints = append(e.Hints, key+": changed by another client after the preview")
 		}

@@ -17,16 +17,16 @@ var ErrSkipped = errors.New("another change failed")
 
 // applyEach is the fallback for an import that cannot be a transaction. It writes the puts, and then the deletes. If a
 // put fails, it deletes nothing, because an old key may still be needed. It stops once the server does not answer.
-func (p *Import) applyEach(ctx context.Context) []ChangeResult {
-	results := make([]ChangeResult, len(p.Changes))
+func (p *Import) applyEach(ctx context.Context, changes []Change) []ChangeResult {
+	results := make([]ChangeResult, len(changes))
 	slots := make(chan struct{}, p.writers)
 	var silent atomic.Bool
 	for _, deletes := range []bool{false, true} {
 		failed := slices.ContainsFunc(results, func(r ChangeResult) bool { return r.Err != nil })
 		var writers sync.WaitGroup
-		for i := range p.Changes {
+		for i := range changes {
 			switch {
-			case deletes != (p.Changes[i].After == nil):
+			case deletes != (changes[i].After == nil):
 			case failed:
 				results[i] = ChangeResult{Err: fmt.Errorf("not deleted, because %w", ErrSkipped), definite: true}
 			case silent.Load():
@@ -34,7 +34,7 @@ func (p *Import) applyEach(ctx context.Context) []ChangeResult {
 			default:
 				slots <- struct{}{}
 				writers.Go(func() {
-					if results[i].Revision, results[i].Err = p.writer.apply(ctx, &p.Changes[i]); results[i].Unknown() {
+					if results[i].Revision, results[i].Err = p.writer.apply(ctx, &changes[i]); results[i].Unknown() {
 						silent.Store(true)
 					}
 					<-slots
@@ -44,7 +44,7 @@ func (p *Import) applyEach(ctx context.Context) []ChangeResult {
 		writers.Wait()
 	}
 	if i := slices.IndexFunc(results, func(r ChangeResult) bool { return natskv.NoResponders(r.Err) }); i >= 0 {
-		err := p.writer.client.ExplainWrite(ctx, results[i].Err, p.writer.bucket.Name, p.Changes[i].Key)
+		err := p.writer.client.ExplainWrite(ctx, results[i].Err, p.writer.bucket.Name, changes[i].Key)
 		results[i] = ChangeResult{Err: err, definite: true}
 	}
 	return results

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 )
@@ -66,5 +68,31 @@ func TestBelow(t *testing.T) {
 		if got := Below("a.b", pattern); got != want {
 			t.Errorf("%q: got %q, want %q", pattern, got, want)
 		}
+	}
+}
+
+// planImport plans a pruning import of keys below the prefix p.
+func (b *retainedBucket) planImport(wanted keyfile.Keys) *Import {
+	entries, err := b.Entries(b.ctx, "B", "p.>", true)
+	b.check(err)
+	plan, err := b.NewImport(b.ctx, "B", "p.>", entries, wanted, "p.>")
+	b.check(err)
+	return plan
+}
+
+func TestPruningImportConflictsOnlyWithNewData(t *testing.T) {
+	b := startRetained(t, "memory")
+	b.put("p.a", "")
+	one, two := b.planImport(keyfile.Keys{"p.a": nil, "p.b": nil}), b.planImport(keyfile.Keys{"p.a": nil, "p.c": nil})
+	b.put("outside", "1")
+	b.put("p.lock._cleat.queue", "{}")
+	for i := range 5000 { // More than the server examines, so the import must advance its revision.
+		b.check(b.Conn.PublishMsg(&nats.Msg{Subject: fmt.Sprint("$KV.B.p.lock", i), Header: nats.Header{"KV-Operation": {"DEL"}}}))
+	}
+	_, err := one.Apply(b.ctx)
+	b.check(err)
+	_, err = two.Apply(b.ctx)
+	if _, merged := b.current()["p.c"]; merged || cli.ExitCode(err) != cli.ExitConflict {
+		t.Errorf("the second import left %v: %v", b.current(), err)
 	}
 }
