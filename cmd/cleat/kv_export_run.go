@@ -4,15 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/export"
-	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/sys/child"
 )
@@ -25,50 +27,68 @@ type exportRun struct {
 }
 
 func (e exportRun) run(ctx context.Context) error {
-	filter, err := e.readFilter(ctx)
-	if err != nil {
-		return err
-	}
-	e.warnOfHiddenKeys(ctx, e.bucket, filter)
+	e.warnOfHiddenKeys(ctx, e.bucket, e.renderer.Filter)
 	if e.file != "" && e.renderer.Flat() && (export.File{Path: e.file}).IsNested(e.renderer.Format) {
 		note("warning: " + e.file + " is nested, but this export is flat, so its application may not read it; pass --nested")
 	}
 	if !e.watching {
-		return e.once(ctx, filter)
+		return e.once(ctx)
 	}
-	return e.exec.during(ctx, func(ctx context.Context, trigger func(...string)) error { return e.keep(ctx, filter, trigger) })
+	return e.exec.during(ctx, e.keep)
 }
 
-// readFilter returns the filter to read. It is wider than the export's if that excludes the shape, because both must come
-// from one moment. A whole bucket is read for this only if it has a shape.
-func (e exportRun) readFilter(ctx context.Context) (string, error) {
+func (e exportRun) source() *export.Source {
+	return &export.Source{Client: e.Client, Bucket: e.bucket, At: &e.at, Renderer: &e.renderer, Notify: note}
+}
+
+// render reads the keys once. It returns the file and the entries in it.
+func (e exportRun) render(ctx context.Context) (c *export.Content, entries map[string]jetstream.KeyValueEntry, err error) {
 	r := &e.renderer
-	if !r.Nested || subject.Match(r.Filter, keyfile.Join(r.Prefix, keyfile.ShapeKey)) {
-		return r.Filter, nil
-	}
-	if r.Prefix == "" {
-		e.Tolerate(keyfile.ShapeKey)
-		shapes, _, err := entriesAt(ctx, e.clientRun, e.bucket, keyfile.ShapeKey, &e.at)
-		if natskv.Denied(err) {
-			return r.Filter, nil
-		} else if err != nil || len(shapes) == 0 {
-			return r.Filter, err
+	read := func(filter string) (err error) {
+		if e.at.Given() {
+			entries, _, err = entriesAt(ctx, e.clientRun, e.bucket, filter, &e.at)
+		} else {
+			entries, err = e.Entries(ctx, e.bucket, filter, true)
 		}
+		return err
 	}
-	return keyfile.Join(r.Prefix, ">"), nil
+	dump := r.Flat() && !r.EnvNames // It shows the keys as they are, whatever their shape says.
+	if dump {
+		err = read(r.Filter)
+	} else {
+		err = e.source().Read(ctx, read)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	keys := kvclient.Values(entries)
+	if err := r.Incomplete(keys); err != nil && dump {
+		note("warning: " + err.Error())
+	} else if err != nil {
+		return nil, nil, e.kept(err)
+	}
+	if c, err = r.Render(keys); err != nil {
+		return nil, nil, e.kept(err)
+	}
+	if !dump && !e.at.Given() {
+		missing, fates := r.Missing(keys, keys), kvclient.Fates(entries)
+		inquiry := kvclient.Inquiry{Client: e.Client, Bucket: e.bucket, Filter: r.Filter}
+		_ = inquiry.Resolve(ctx, missing, fates, time.Time{}) // After a failure, the keys remain doubtful.
+		c.NoteMissing(keys, missing, fates)
+	}
+	maps.DeleteFunc(entries, func(key string, entry jetstream.KeyValueEntry) bool {
+		return entry.Operation() != jetstream.KeyValuePut || !subject.Match(r.Filter, key)
+	})
+	return c, entries, nil
 }
 
 // once exports the keys. If the format cannot hold some, it writes the others and then returns an error.
-func (e exportRun) once(ctx context.Context, filter string) error {
-	entries, _, err := entriesAt(ctx, e.clientRun, e.bucket, filter, &e.at)
+func (e exportRun) once(ctx context.Context) error {
+	content, entries, err := e.render(ctx)
 	if err != nil {
 		return err
 	}
-	content, err := e.renderer.Render(kvclient.Values(entries))
-	if err != nil {
-		return e.kept(err)
-	}
-	if len(entries) == 0 && filter != ">" {
+	if filter := e.renderer.Filter; len(entries) == 0 && filter != ">" && !content.Shaped {
 		note(fmt.Sprintf("warning: the export is empty, because no key of %s matches %s", e.bucket, filter))
 	}
 	if e.renderer.Flat() {
@@ -97,18 +117,14 @@ func (e exportRun) once(ctx context.Context, filter string) error {
 
 // keep rewrites the file whenever the keys change, and calls replaced each time. The first good export always counts,
 // because an earlier process may have ended before it could act on the file.
-func (e exportRun) keep(ctx context.Context, filter string, replaced func(env ...string)) error {
+func (e exportRun) keep(ctx context.Context, replaced func(env ...string)) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	keeper := export.Keeper{Renderer: &e.renderer, File: export.File{Path: e.file}}
-	watch := &kvclient.Follower{Client: e.Client, Bucket: e.bucket, Filter: filter, Debounce: e.debounce,
-		AcceptHidden: e.renderer.AllowEmpty, Expected: keeper.ExistingKeys(), Notify: note}
 	started, stale := false, false
-	return watch.OnState(ctx, func(s *kvclient.State) error {
+	return e.source().Watch(ctx, export.File{Path: e.file}, e.debounce, func(content *export.Content, revision uint64, err error) error {
 		changed := false
-		content, err := keeper.Render(s)
 		if err == nil {
-			changed, err = e.destination(ctx, s.Revision).Replace(content)
+			changed, err = e.destination(ctx, revision).Replace(content)
 			if err != nil && !started && !errors.Is(err, export.ErrCheck) {
 				fail(err) // No change of the keys corrects an unwritable path.
 			}
@@ -120,7 +136,7 @@ func (e exportRun) keep(ctx context.Context, filter string, replaced func(env ..
 		case changed || !started:
 			e.report(content)
 			noteKeys("warning: the export omits keys whose names or values the file format cannot represent", content.Omitted)
-			replaced(e.env(e.file, s.Revision)...)
+			replaced(e.env(e.file, revision)...)
 		case stale:
 			note(e.file + " is current again")
 		}

@@ -44,7 +44,21 @@ func (s *Snapshot) apply(e *Entry) {
 // It sends no requests while the server's feed is complete, and resumes that feed after an interruption. Otherwise it
 // reloads, which is right whatever has happened to the bucket.
 func (b *Bucket) FollowView(ctx context.Context, filter string, fn func(*Snapshot, error)) {
-	v := &view{bucket: b, filter: filter, state: new(Snapshot)}
+	b.FollowViewAndDepartures(ctx, filter, fn, func(Departure) {})
+}
+
+// Departure is what a view knows about a key that has no value.
+type Departure struct {
+	Key    string
+	Value  *Entry // the last one that the view saw, or nil
+	Marker *Entry // nil if there is none
+	Live   bool   // the view has missed nothing since Value
+}
+
+// FollowViewAndDepartures is FollowView, and also calls departed for each marker and for each key that goes without one.
+// It does so before the call of fn that reflects it.
+func (b *Bucket) FollowViewAndDepartures(ctx context.Context, filter string, fn func(*Snapshot, error), departed func(Departure)) {
+	v := &view{bucket: b, filter: filter, state: new(Snapshot), departed: departed}
 	var shown *Snapshot
 	b.js.repeat(ctx, func(err error) { fn(nil, err) }, func(progress func()) error {
 		v.show = func() {
@@ -66,6 +80,8 @@ type view struct {
 	show   func()       // reports that state is current
 	at     feedPosition // of state; the zero value if the view must reload
 	blind  bool         // the user may not ask whether the watcher has skipped
+
+	departed func(Departure)
 }
 
 // follow runs one watch. It returns nil if the next one can start immediately.
@@ -98,6 +114,9 @@ func (v *view) load(ctx context.Context, w *Watcher) (synced bool, err error) {
 	s, unseen := &Snapshot{Keys: map[string]*Entry{}, Epoch: v.bucket.History.ID}, maps.Clone(v.state.Keys)
 	e, err := w.Next(ctx)
 	for ; e != nil; e, err = w.Next(ctx) {
+		if !e.Exists() {
+			v.departed(Departure{Key: e.Key, Value: unseen[e.Key], Marker: e})
+		}
 		s.apply(e)
 		delete(unseen, e.Key)
 	}
@@ -113,6 +132,9 @@ func (v *view) load(ctx context.Context, w *Watcher) (synced bool, err error) {
 	if w.feed.start != nil {
 		s.Epoch = w.feed.start.Epoch
 	}
+	for key, e := range unseen { // order: the keys are independent
+		v.departed(Departure{Key: key, Value: e})
+	}
 	s.Vanished, v.state = v.state.Vanished+uint64(len(unseen)), s
 	return synced && v.apply(w, changes), nil
 }
@@ -126,6 +148,9 @@ func (v *view) apply(w *Watcher, changes []*Entry) bool {
 	s := *v.state
 	s.Keys = maps.Clone(s.Keys)
 	for _, e := range changes {
+		if !e.Exists() {
+			v.departed(Departure{Key: e.Key, Value: s.Keys[e.Key], Marker: e, Live: true})
+		}
 		s.apply(e)
 	}
 	for _, k := range w.feed.removals {
@@ -135,6 +160,7 @@ func (v *view) apply(w *Watcher, changes []*Entry) bool {
 		case k.Single: // An older value may be current again.
 			return false
 		case e != nil:
+			v.departed(Departure{Key: key, Value: e, Live: true})
 			delete(s.Keys, key)
 			s.Vanished++
 		}

@@ -38,7 +38,7 @@ func TestKeeperRemembersTheShape(t *testing.T) {
 	file := File{Path: filepath.Join(t.TempDir(), "a.json")}
 	r := &Renderer{Filter: ">", Format: keyfile.JSON, Nested: true}
 	keepers := []*Keeper{{Renderer: r, File: file}}
-	c, err := keepers[0].Render(&kvclient.State{Keys: keyfile.Keys{"_shape": []byte(`{"cleat_shape":1,"type":"mapping"}`)}})
+	c, err := keepers[0].Render(t.Context(), &kvclient.State{Keys: keyfile.Keys{"_shape": []byte(`{"cleat_shape":1,"type":"mapping"}`)}})
 	if err == nil {
 		_, err = file.Replace(c)
 	}
@@ -46,11 +46,11 @@ func TestKeeperRemembersTheShape(t *testing.T) {
 		t.Fatal(err)
 	}
 	probe := t.TempDir()
-	if markShaped(probe, true); isMarkedShaped(probe) { // With extended attributes, a restarted watch knows it too.
+	if setMark(probe, shapedMark, true); hasMark(probe, shapedMark) { // With extended attributes, a restarted watch knows it too.
 		keepers = append(keepers, &Keeper{Renderer: r, File: file})
 	}
 	for i, k := range keepers {
-		if _, err := k.Render(&kvclient.State{Keys: keyfile.Keys{"a": nil}}); !strings.Contains(fmt.Sprint(err), "has vanished") {
+		if _, err := k.Render(t.Context(), &kvclient.State{Keys: keyfile.Keys{"a": nil}}); !strings.Contains(fmt.Sprint(err), "has vanished") {
 			t.Errorf("keeper %d: %v", i, err)
 		}
 	}

@@ -2,9 +2,13 @@ package export
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
@@ -16,37 +20,175 @@ type Keeper struct {
 	File     File
 
 	following bool // a state has been accepted
-	losses    int  // of that state
-	shaped    bool
+	last      version
+	fates     map[string]kvclient.Fate // of the missing keys that matter
+}
+
+// version describes the last accepted state. Before the first, it has what the existing file reveals.
+type version struct {
+	keys          []string // sorted; nil if unknown
+	missing       []string // sorted; see Renderer.Missing
+	shapes        keyfile.Keys
+	losses        int
+	shaped, whole bool // see Content
+	revision      uint64
+	time          time.Time // at which the bucket had these keys
 }
 
 // Render returns the file for a state, or the reason to keep the existing file.
-func (k *Keeper) Render(s *kvclient.State) (*Content, error) {
+func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error) {
 	r, keys := k.Renderer, k.Renderer.selected(s.Keys)
-	guarded := !r.AllowEmpty && k.File.exists()
-	// Keys that clients delete may leave the file empty. Keys that are lost, or were never there, may not.
-	suspect, since := guarded && (!k.following || s.Losses != k.losses), ""
-	if s.Losses != k.losses {
-		since = " since " + s.LastLoss
-	}
-	switch {
-	case !guarded:
-	case s.Hidden != "":
-		return nil, held("the user may no longer read key %s", s.Hidden)
-	case suspect && keys.Empty():
-		return nil, held("no key matches %s%s", r.Filter, since)
-	case r.Nested && !r.shaped(keys) && (k.shaped || isMarkedShaped(k.File.Path)):
-		return nil, held("the shape %s has vanished%s: import the file again with --nested", keyfile.Join(r.Prefix, keyfile.ShapeKey), since)
-	}
-	c, err := r.render(keys)
-	if err != nil {
+	k.learn(s)
+	missing := r.Missing(k.shapes(s), s.Keys)
+	k.forgetOthers(missing)
+	if err := r.Incomplete(s.Keys); err != nil {
 		return nil, err
 	}
-	if suspect && r.Template != nil && len(bytes.TrimSpace(c.Data)) == 0 {
-		return nil, held("the template produces no text%s", since)
+	guarded := !r.AllowEmpty && k.File.exists()
+	c, failed := r.render(keys)
+	if guarded {
+		blank := failed == nil && r.Template != nil && len(bytes.TrimSpace(c.Data)) == 0
+		if err := k.checkRemainder(ctx, s, keys, blank); err != nil {
+			return nil, err
+		}
 	}
-	k.following, k.losses, k.shaped = true, s.Losses, c.Shaped
+	if failed != nil {
+		return nil, failed
+	}
+	if err := s.Inquiry.Resolve(ctx, missing, k.fates, k.last.time); err != nil {
+		return nil, fmt.Errorf("cannot find out why keys are missing: %w", err)
+	}
+	if i := slices.IndexFunc(missing, k.isLost); guarded && i >= 0 {
+		if old, _ := k.File.read(); !bytes.Equal(old, c.Data) { // Otherwise the file has nothing to lose.
+			return nil, held("the shape names key %s, but %s: restore or delete the key", missing[i], k.fates[missing[i]].Reason)
+		}
+	}
+	c.NoteMissing(s.Keys, missing, k.fates)
+	current := time.Now()
+	if k.following && s.Revision == k.last.revision { // The call is repeated, perhaps during an outage.
+		current = k.last.time
+	}
+	k.following = true
+	k.last = version{keys: k.matching(s.Keys), missing: missing, shapes: s.Keys.Shapes(), losses: s.Losses,
+		shaped: c.Shaped, whole: c.Whole, revision: s.Revision, time: current}
 	return c, nil
+}
+
+// learn updates the fates. The first call also examines the existing file.
+func (k *Keeper) learn(s *kvclient.State) {
+	if k.fates == nil {
+		k.fates = map[string]kvclient.Fate{}
+		k.last = version{keys: k.ExistingKeys(), shaped: hasMark(k.File.Path, shapedMark), whole: hasMark(k.File.Path, wholeMark)}
+		if info, err := os.Stat(k.File.Path); err == nil {
+			k.last.time = info.ModTime()
+		}
+	}
+	for key, fate := range s.Gone { // order: into a map
+		k.fates[key] = k.fates[key].Update(fate)
+	}
+	maps.DeleteFunc(k.fates, func(key string, _ kvclient.Fate) bool {
+		_, exists := s.Keys[key]
+		return exists
+	})
+}
+
+// forgetOthers drops the fates of keys that neither a shape nor the file has, because keys may come and go forever.
+func (k *Keeper) forgetOthers(missing []string) {
+	if k.following {
+		maps.DeleteFunc(k.fates, func(key string, _ kvclient.Fate) bool {
+			return !has(missing, key) && !has(k.last.keys, key) && k.last.shapes[key] == nil
+		})
+	}
+}
+
+// shapes returns those of a state, and those of the last version that have gone without a delete.
+func (k *Keeper) shapes(s *kvclient.State) keyfile.Keys {
+	shapes := s.Keys.Shapes()
+	for key, value := range k.last.shapes { // order: into a map
+		if k.fates[key].Cause != kvclient.Deleted && s.Keys.Covering(keyfile.Join(keyfile.PrefixOf(key), ">")) == "" {
+			shapes[key] = value
+		}
+	}
+	return shapes
+}
+
+// checkRemainder returns the reason to keep the file if a state has hidden keys, no content or no shape. Keys that
+// clients delete may leave the file empty. Keys that are lost, or were never there, may not.
+func (k *Keeper) checkRemainder(ctx context.Context, s *kvclient.State, keys keyfile.Keys, blank bool) error {
+	r, suspect, since := k.Renderer, !k.following, ""
+	if s.Losses != k.last.losses {
+		suspect, since = true, " since "+s.LastLoss
+	}
+	var reason error
+	switch {
+	case s.Hidden != "":
+		return held("the user may no longer read key %s", s.Hidden)
+	case suspect && keys.Empty():
+		reason = held("no key matches %s%s", r.Filter, since)
+	case r.Nested && !r.shaped(keys) && k.last.shaped:
+		shape := cmp.Or(k.last.shapes.Covering(r.Filter), keyfile.Join(r.Prefix, keyfile.ShapeKey))
+		reason = held("the shape %s has vanished%s: import the file again with --nested", shape, since)
+		if !keys.Empty() {
+			return reason // Even if the shape was deleted, the remaining keys would change their types.
+		}
+	case suspect && blank:
+		reason = held("the template produces no text%s", since)
+	default:
+		return nil
+	}
+	if deleted, err := k.provesDeletes(ctx, s); deleted || err != nil {
+		return err
+	}
+	return reason
+}
+
+// provesDeletes reports whether keys of the file have gone, and all of those were deleted.
+func (k *Keeper) provesDeletes(ctx context.Context, s *kvclient.State) (bool, error) {
+	r, gone := k.Renderer, absent(k.last.keys, s.Keys)
+	notDeleted := func(key string) bool { return k.fates[key].Cause != kvclient.Deleted }
+	if err := s.Inquiry.Resolve(ctx, gone, k.fates, k.last.time); err != nil {
+		return false, err
+	}
+	if len(gone) > 0 && !slices.ContainsFunc(gone, notDeleted) {
+		return true, nil
+	}
+	// The keys of an existing file are unknown for a template or variable names, and inexact for a list that has closed
+	// its gaps. A marker that is newer than the file must do then, if nothing else can have removed keys.
+	inexact := r.Template != nil || r.EnvNames || r.Nested && slices.ContainsFunc(gone, func(key string) bool { return !notDeleted(key) })
+	for key, fate := range k.fates { // order: any one will do
+		if inexact && !k.following && r.matches(key) && fate.Marked.After(k.last.time) {
+			return s.Inquiry.Uneventful(ctx, k.last.time)
+		}
+	}
+	return false, nil
+}
+
+// isLost reports whether a missing key is a reason to keep the file. One that the file has always lacked is not, so that
+// a host which may read only a part of the keys still follows that part.
+func (k *Keeper) isLost(key string) bool {
+	if has(k.last.missing, key) {
+		return false
+	}
+	switch k.fates[key].Cause {
+	case kvclient.Lost:
+		return true
+	case kvclient.Hidden:
+		return has(k.last.keys, key) || k.last.whole
+	case kvclient.ProbablyLost:
+		return has(k.last.keys, key) || k.last.whole && k.last.keys == nil
+	default:
+		return false
+	}
+}
+
+// matching returns the sorted keys that the filter selects.
+func (k *Keeper) matching(all keyfile.Keys) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(key string) bool { return !k.Renderer.matches(key) })
+}
+
+func has(sorted []string, key string) bool {
+	_, found := slices.BinarySearch(sorted, key)
+	return found
 }
 
 // ExistingKeys returns the keys from which the existing file was probably exported, where its format reveals them.
@@ -60,7 +202,7 @@ func (k *Keeper) ExistingKeys() []string {
 	if err != nil {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(f.Keys)), func(key string) bool { return !r.matches(key) || keyfile.IsShapeKey(key) })
+	return slices.DeleteFunc(k.matching(f.Keys), keyfile.IsShapeKey)
 }
 
 func held(format string, args ...any) error {

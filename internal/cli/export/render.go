@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -35,6 +36,7 @@ type Content struct {
 	Data     []byte
 	Keys     int
 	Shaped   bool     // a shape gave it its structure
+	Whole    bool     // it has every key that a shape names, except deleted ones
 	Omitted  []string // the quoted keys that a flat format cannot hold
 	Warnings []Warning
 }
@@ -56,18 +58,24 @@ func (r *Renderer) Flat() bool { return !r.Nested && r.Template == nil && r.Form
 
 func (r *Renderer) matches(key string) bool { return subject.Match(r.Filter, key) }
 
-// selected returns the keys that belong in the file, without the prefix.
+// selected returns the keys that belong in the file, without the prefix. A section gets its part of the enclosing shape.
 func (r *Renderer) selected(all keyfile.Keys) keyfile.Keys {
 	keys, dataOnly := keyfile.Keys{}, r.Nested || r.EnvNames || r.Template != nil
+	scope := keyfile.Join(r.Prefix, ">")
 	for key, value := range all { // order: into a map
 		wanted := r.matches(key)
 		if dataOnly && keyfile.IsShapeKey(key) {
-			wanted = r.Nested
+			wanted = r.Nested && subject.Match(scope, key)
 		} else if dataOnly && strings.Contains(key, "._cleat.") { // the state of a lock
 			wanted = false
 		}
 		if wanted {
 			keys[strings.TrimPrefix(key, r.Prefix+".")] = value
+		}
+	}
+	if key := all.Covering(scope); key != "" && r.Nested {
+		if shape := keyfile.SectionOf(key, all[key], r.Prefix); shape != nil {
+			keys[keyfile.ShapeKey] = shape
 		}
 	}
 	return keys
@@ -79,6 +87,34 @@ func (r *Renderer) shaped(keys keyfile.Keys) bool {
 
 // Render returns the file for a bucket's keys.
 func (r *Renderer) Render(all keyfile.Keys) (*Content, error) { return r.render(r.selected(all)) }
+
+// Incomplete returns an error if an import or a rollback has written only a part of the file's keys.
+func (r *Renderer) Incomplete(all keyfile.Keys) error {
+	if key := all.Incomplete(r.Filter); key != "" && r.Format != Raw {
+		return fmt.Errorf("an import or a rollback is incomplete, as %s records: if it has stopped, repeat it or roll it back", key)
+	}
+	return nil
+}
+
+// Missing returns the keys of the file that shapes name, but that have no value.
+func (r *Renderer) Missing(shapes, all keyfile.Keys) []string {
+	return absent(shapes.Named(r.Filter), all)
+}
+
+func absent(keys []string, all keyfile.Keys) []string {
+	return slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
+		_, exists := all[key]
+		return exists
+	})
+}
+
+// NoteMissing warns of the Missing keys that are not known to be deleted, and sets Whole.
+func (c *Content) NoteMissing(all keyfile.Keys, missing []string, fates map[string]kvclient.Fate) {
+	doubtful := slices.DeleteFunc(slices.Clone(missing), func(key string) bool { return fates[key].Cause == kvclient.Deleted })
+	c.warn("the export lacks keys that its shape names, and they may be lost instead of deleted; restore them, "+
+		"or import the file again with --nested", doubtful)
+	c.Whole = len(doubtful) == 0 && len(all.Shapes()) > 0
+}
 
 func (r *Renderer) render(keys keyfile.Keys) (c *Content, err error) {
 	c = &Content{Keys: len(keys), Shaped: r.shaped(keys)}

@@ -18,6 +18,13 @@ import (
 // newFileMode lets only the owner read a new file, because values may be secrets.
 const newFileMode = 0o600
 
+// Extended attributes keep Content.Shaped and Content.Whole for a restarted watch. A comment could not serve, because JSON
+// has none.
+const (
+	shapedMark = "user.cleat.shaped"
+	wholeMark  = "user.cleat.whole"
+)
+
 // ErrCheck marks the failure of File.Check.
 var ErrCheck = errors.New("the check failed")
 
@@ -41,8 +48,10 @@ func (f File) Replace(c *Content) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if c.Shaped != isMarkedShaped(f.Path) {
-		markShaped(f.Path, c.Shaped)
+	for mark, set := range map[string]bool{shapedMark: c.Shaped, wholeMark: c.Whole} { // order: they are independent
+		if set != hasMark(f.Path, mark) {
+			setMark(f.Path, mark, set)
+		}
 	}
 	return changed, nil
 }

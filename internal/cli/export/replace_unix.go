@@ -71,20 +71,16 @@ func copyAccess(f *os.File, path string, info os.FileInfo) error {
 	return nil
 }
 
-// shapedAttribute marks a file that was written from a shape, so that a restarted watch notices that the shape has
-// vanished. A comment could not serve, because JSON has none.
-const shapedAttribute = "user.cleat.shaped"
-
-// markShaped ignores errors, because some file systems have no extended attributes.
-func markShaped(path string, shaped bool) {
-	if shaped {
-		_ = unix.Setxattr(path, shapedAttribute, []byte("1"), 0)
+// setMark ignores errors, because some file systems have no extended attributes.
+func setMark(path, mark string, set bool) {
+	if set {
+		_ = unix.Setxattr(path, mark, []byte("1"), 0)
 	} else {
-		_ = unix.Removexattr(path, shapedAttribute)
+		_ = unix.Removexattr(path, mark)
 	}
 }
 
-func isMarkedShaped(path string) bool {
-	_, err := unix.Getxattr(path, shapedAttribute, nil)
+func hasMark(path, mark string) bool {
+	_, err := unix.Getxattr(path, mark, nil)
 	return err == nil
 }

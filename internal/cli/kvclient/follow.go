@@ -17,6 +17,7 @@ import (
 type Follower struct {
 	Client
 	Bucket, Filter string
+	Section        string            // the keys that matter, if Filter is wider only to include their shape
 	Debounce       time.Duration     // how long the keys must be unchanged before an action
 	SkipInitial    bool              // the keys that exist at the start are not a change
 	SkipDeletes    bool              // deletes and purges are not a change

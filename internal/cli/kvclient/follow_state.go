@@ -5,7 +5,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // State is the watched keys at one moment, which is never inside a transaction.
@@ -24,7 +24,11 @@ type State struct {
 	LastLoss string // what happened then, as a clause
 	Hidden   string // a key that is missing because the user may no longer read it, or ""
 
-	snapshot *natskv.Snapshot
+	Gone    map[string]Fate // what the watch has learned about missing keys since the previous call
+	Inquiry Inquiry
+
+	snapshot   *natskv.Snapshot
+	departures int // how many the watch had recorded at the snapshot
 }
 
 // OnState calls fn at the start, after each burst of changes, and once a minute, so that fn can repair its output. An
@@ -41,15 +45,19 @@ func (f *Follower) OnState(ctx context.Context, fn func(*State) error) error {
 		for key, e := range s.snapshot.Keys { // order: into a map
 			s.Keys[key] = e.Value
 		}
+		s.Gone, s.Inquiry = w.journal.take(s.departures), Inquiry{f.Client, f.Bucket, f.section()}
 		return fn(&s)
 	})
 }
+
+func (f *Follower) section() string { return cmp.Or(f.Section, f.Filter) }
 
 // stateWatch turns the snapshots of a view into states. It finds out why keys have gone without a marker.
 type stateWatch struct {
 	*Follower
 	bucket   *natskv.Bucket
 	state    State
+	journal  journal
 	hidden   []string // missing keys that are not known to be readable
 	reported string   // Hidden in the last delivered state
 }
@@ -77,7 +85,7 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 		return err
 	}
 	var last *natskv.Snapshot
-	w.bucket.FollowView(ctx, w.Filter, func(s *natskv.Snapshot, err error) {
+	w.bucket.FollowViewAndDepartures(ctx, w.Filter, func(s *natskv.Snapshot, err error) {
 		if err != nil && w.state.snapshot == nil && natskv.Permanent(err) {
 			failure = err
 			stop()
@@ -85,17 +93,20 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 		if ctx.Err() != nil {
 			return
 		}
-		if w.report(err); s == nil || s == last {
+		w.report(err)
+		departures := w.journal.count() // The delete of a lost key is news, although the snapshot is the same.
+		if s == nil || s == last && departures == w.state.departures {
 			return
 		}
 		if failure = w.assess(ctx, s, last); failure == nil {
 			w.state.snapshot, last, w.reported = s, s, w.state.Hidden
+			w.state.departures = departures
 			changed(w.state)
 		}
 		if failure != nil || w.state.Hidden != "" {
 			stop()
 		}
-	})
+	}, w.journal.add)
 	return failure
 }
 
@@ -117,7 +128,7 @@ func (w *stateWatch) assess(ctx context.Context, s, last *natskv.Snapshot) error
 	for _, key := range slices.Sorted(maps.Keys(old.Keys)) {
 		if s.Keys[key] == nil && hasExpired(old.Keys[key], b.Info) {
 			expired++
-		} else if s.Keys[key] == nil {
+		} else if s.Keys[key] == nil && subject.Match(w.section(), key) {
 			gone = append(gone, key)
 		}
 	}
@@ -165,12 +176,8 @@ func (w *stateWatch) findHidden(ctx context.Context) error {
 
 // hasExpired reports whether the TTL of an entry, or else that of its bucket, had ended when info was read.
 func hasExpired(e *natskv.Entry, info *jetstream.StreamInfo) bool {
-	const clockSlack = time.Second // Another server than the leader may have answered.
 	ttl, own := info.Config.MaxAge, e.Header.Get(jetstream.MsgTTLHeader)
-	if _, err := strconv.Atoi(own); err == nil {
-		own += "s"
-	}
-	if d, err := time.ParseDuration(own); err == nil && d > 0 {
+	if d := parseTTL(own); d > 0 {
 		ttl = min(d, cmp.Or(ttl, d))
 	}
 	return ttl > 0 && own != "never" && e.Created.Add(ttl).Before(info.TimeStamp.Add(clockSlack))

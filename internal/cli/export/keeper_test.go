@@ -1,0 +1,105 @@
+package export
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
+)
+
+func TestWatchTellsLostKeysFromDeletedOnes(t *testing.T) {
+	const whole, rest, key = `{"a":"1","db":{"allow":[],"v":"2"}}`, `{"a":"1"}`, "app.db.v"
+	for name, c := range map[string]struct {
+		remove         func(*fleet)
+		lost, unmarked bool
+	}{
+		"delete":       {remove: func(f *fleet) { f.check(f.store.Delete(f.ctx, key)) }},
+		"compaction":   {remove: func(f *fleet) { f.check(f.store.Delete(f.ctx, key)); f.compact() }, unmarked: true},
+		"key purge":    {remove: func(f *fleet) { f.check(f.store.Purge(f.ctx, key)); f.compact() }, unmarked: true},
+		"own TTL":      {remove: func(f *fleet) { f.put(key, "2", jetstream.WithMsgTTL(time.Second)); f.awaitGone(key, func() {}) }},
+		"stream purge": {remove: func(f *fleet) { f.purge("app.db.>") }, lost: true},
+		"bucket TTL":   {remove: func(f *fleet) { f.expire(key, "app.a", "app._shape") }, lost: true},
+	} {
+		for _, retain := range []string{"", "1h"} {
+			t.Run(fmt.Sprintf("%s,retain=%s", name, retain), func(t *testing.T) {
+				t.Parallel()
+				f := newFleet(t, jetstream.KeyValueConfig{LimitMarkerTTL: time.Hour, Metadata: map[string]string{api.MetadataRetain: retain}})
+				f.apply(f.plan("app", whole))
+				allowEmpty := nested("app")
+				allowEmpty.AllowEmpty = true
+				running, stopped, overriding := f.newHost(nested("app")), f.newHost(nested("app")), f.newHost(allowEmpty)
+				for _, h := range []*host{running, stopped, overriding} {
+					h.awaitText(whole)
+				}
+				stopped.halt()
+				c.remove(f)
+				stopped.start()
+				overriding.awaitText(rest)
+				doubtful := c.unmarked && retain == ""
+				if warned := f.newHost(nested("app")).awaitText(rest).warned; warned != (c.lost || doubtful) {
+					t.Errorf("the new host has warned: %t", warned)
+				}
+				if c.lost {
+					running.awaitHold()
+					stopped.awaitHold()
+					f.check(f.store.Delete(f.ctx, key)) // The operator accepts the loss.
+				}
+				running.awaitText(rest)
+				if warned := stopped.awaitText(rest).warned; warned != doubtful {
+					t.Errorf("the restarted host has warned: %t", warned)
+				}
+			})
+		}
+	}
+}
+
+func TestRestartedWatchEmptiesItsFileOnlyAfterDeletes(t *testing.T) {
+	template, err := ParseTemplate("t", []byte("{{len .}}"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, purged := range []bool{false, true} {
+		f := newFleet(t, jetstream.KeyValueConfig{})
+		f.apply(f.plan("app", `{"a":1,"b":2}`))
+		empty := map[*host]string{
+			f.newHost(nested("app")):                                   "{}",
+			f.newHost(Renderer{Filter: "app.>", Format: keyfile.JSON}): "{}",
+			f.newHost(Renderer{Filter: "app.>", Template: template}):   "0",
+		}
+		for h := range empty {
+			h.await("a file", func(d delivery) bool { return d.text != "" })
+			h.halt()
+		}
+		f.check(f.store.Delete(f.ctx, "app._shape"))
+		f.check(f.store.Delete(f.ctx, "app.a"))
+		if purged {
+			f.purge("app.b")
+		} else {
+			f.check(f.store.Delete(f.ctx, "app.b"))
+		}
+		for h, text := range empty {
+			h.start()
+			if purged {
+				h.awaitHold()
+			} else {
+				h.awaitText(text)
+			}
+		}
+	}
+}
+
+func TestSectionFindsAShapeThatComesLater(t *testing.T) {
+	f := newFleet(t, jetstream.KeyValueConfig{})
+	h := f.newHost(nested("app.db"))
+	h.awaitText("{}")
+	f.apply(f.plan("app.db", `{"v":"1"}`))
+	h.awaitText(`{"v":"1"}`)
+	f.apply(f.plan("app", `{"db":{"v":"2"}}`)) // It prunes the section's own shape.
+	h.awaitText(`{"v":"2"}`)
+	f.apply(f.plan("app", `{"db":{"v":2}}`)) // Only the enclosing shape changes.
+	h.awaitText(`{"v":2}`)
+}
