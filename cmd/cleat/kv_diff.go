@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/export"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -79,18 +80,28 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			if err != nil {
 				return err
 			}
-			name := file
+			name, before := file, kvclient.Values(entries)
 			var after keyfile.Keys
 			if file != "" {
 				f, err := input.read(ctx, file)
 				if err != nil {
 					return err
 				}
-				if err := f.CheckParents(kvclient.Values(entries)); err != nil && !input.Nested {
+				if err := f.CheckParents(before); err != nil && !input.Nested {
 					return input.refused(err)
 				}
 				after = f.Keys
 				maps.DeleteFunc(after, func(key string, _ []byte) bool { return !subject.Match(pattern, key) })
+				if input.Nested && after[keyfile.Join(input.Prefix, keyfile.ShapeKey)] != nil {
+					outer, err := input.enclosingShape(ctx, kvclient.ShapeSearch{Client: r.Client, Bucket: args[0], At: &at}, before)
+					if err != nil {
+						return err
+					}
+					if outer != nil {
+						before[outer.Key()] = outer.Value()
+					}
+					before, after = nestedSides(&export.Renderer{Filter: pattern, Prefix: input.Prefix, Format: f.Format, Nested: true}, before, after)
+				}
 			} else {
 				var others map[string]jetstream.KeyValueEntry
 				name = args[1]
@@ -106,7 +117,7 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			for _, key := range erased { // Its old value is unknown, so it must not appear as added.
 				delete(after, key)
 			}
-			n, err := showDiff(r.out, nameAt(args[0], &at), kvclient.Values(entries), name, after)
+			n, err := showDiff(r.out, nameAt(args[0], &at), before, name, after)
 			if err == nil && n > 0 && exitCode {
 				err = &cli.Error{Code: cli.ExitGeneral}
 			}
@@ -120,6 +131,51 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 	f.BoolVar(&exitCode, "exit-code", false, "exit with 1 if there is a difference")
 	addAtFlag(cmd, &at)
 	return cmd
+}
+
+// nestedSides returns a bucket's keys and those of a nested file, without the differences that an export in the file's
+// format does not show. For example, TOML moves tables to the end, and JSON has one type for all numbers.
+func nestedSides(r *export.Renderer, bucket, file keyfile.Keys) (before, after keyfile.Keys) {
+	exported := func(keys keyfile.Keys) keyfile.Keys {
+		c, err := r.Render(keys)
+		if err != nil || r.Incomplete(keys) != nil {
+			return nil
+		}
+		f, err := keyfile.Read(c.Data, keyfile.Options{Format: r.Format, Prefix: r.Prefix, Nested: true, Flatten: true})
+		if err != nil {
+			return nil
+		}
+		return f.Keys
+	}
+	a, b, own := exported(bucket), exported(file), keyfile.Join(r.Prefix, keyfile.ShapeKey)
+	if a != nil && maps.EqualFunc(a, b, bytes.Equal) {
+		return keyfile.Keys{}, keyfile.Keys{}
+	}
+	before = maps.Clone(bucket)
+	after, err := file.PlaceShape(r.Prefix, bucket.Shapes())
+	if err != nil { // An import would give the section a shape of its own.
+		after = maps.Clone(file)
+		delete(before, bucket.Covering(keyfile.Join(r.Prefix, ">")))
+	}
+	same := func(key string, _ []byte) bool {
+		if keyfile.IsShapeKey(key) {
+			key = own
+		} else if bucket[key] == nil || file[key] == nil {
+			return false
+		}
+		return a[key] != nil && b[key] != nil && bytes.Equal(a[key], b[key])
+	}
+	maps.DeleteFunc(before, same)
+	maps.DeleteFunc(after, same)
+	return before, after
+}
+
+// readableSide is newSide for people, who get the outline of a shape.
+func readableSide(key string, value []byte, there bool) *sideOf {
+	if outline := keyfile.Outline(key, value); outline != nil {
+		value = outline
+	}
+	return newSide(value, there)
 }
 
 // showDiff prints the differences and returns the number of keys that differ.
@@ -142,7 +198,7 @@ func showDiff(out *cli.Printer, before string, a keyfile.Keys, after string, b k
 		}
 		records = append(records, c)
 		if !out.Structured() {
-			writeDiff(out, sideName(before, key, inA), c.Before, sideName(after, key, inB), c.After)
+			writeDiff(out, sideName(before, key, inA), readableSide(key, x, inA), sideName(after, key, inB), readableSide(key, y, inB))
 		}
 	}
 	if out.Structured() {
