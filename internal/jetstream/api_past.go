@@ -127,7 +127,7 @@ func checkMirrored(m *stream.Stream, gaps []stream.CopyGap, at changelog.Moment)
 		if at.Time != 0 { // The times of the missing revisions are unknown.
 			first--
 		}
-		if m.Config().Mirror != nil && first <= at.Seq && at.Seq < g.Seqs.Last() {
+		if g.Mirrored && first <= at.Seq && at.Seq < g.Seqs.Last() {
 			return api.ErrMomentUnavailable.With(fmt.Sprintf(
 				"the mirror has missed changes between revisions %d and %d, so its past is incomplete; read the origin bucket", g.Seqs.First(), g.Seqs.Last()))
 		}

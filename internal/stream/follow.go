@@ -6,7 +6,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
 // auxFollowed, followed by a source's key, holds the JSON of a Followed. It complements auxSource.
@@ -82,33 +81,6 @@ func followedOf(r storage.Reader, key string) (f Followed, err error) {
 		}
 	}
 	return f, r.Err()
-}
-
-// CopyGap is a range of a bucket's own revisions in which it lacks changes of an origin.
-type CopyGap struct {
-	Seqs api.SeqSpan
-	Time int64 // by which it ended
-}
-
-// CopyGaps returns the gaps of the bucket's mirror or sources in r, whose archive is a. A read error is left in r.Err.
-func (s *Stream) CopyGaps(r storage.Reader, a *changelog.Archive) (gaps []CopyGap) {
-	cfg := s.Config()
-	for _, o := range cfg.Origins() {
-		f, _ := followedOf(r, o.Key())
-		if cfg.Mirror != nil && f.Sparse && a.Recording {
-			gaps = append(gaps, CopyGap{Seqs: api.SeqSpan{1, f.Since}})
-		}
-		if f.Missed == nil {
-			continue
-		}
-		g := CopyGap{f.Missed.Seqs, f.Missed.Time.UnixNano()}
-		if cfg.Mirror == nil { // A source stores a change when it copies it.
-			next, _ := a.SeqAtTime(g.Time)
-			g.Seqs = api.SeqSpan{next, next}
-		}
-		gaps = append(gaps, g)
-	}
-	return gaps
 }
 
 // Lineage returns the history and the source positions in r, which is a view of the stream.

@@ -70,6 +70,17 @@ func (a *Archive) Get(subj string, at Moment) (found Record, ok bool) {
 	return found, ok
 }
 
+// Revision returns the message with a revision from the engine or the archive, or the zero value. An erased message has
+// no header or data.
+func (a *Archive) Revision(seq uint64) storage.Message {
+	m, err := a.r.Load(seq)
+	if errors.Is(err, storage.ErrNotFound) {
+		return a.Retained(seq)
+	}
+	a.fail(err)
+	return m
+}
+
 func (a *Archive) load(seq uint64) (storage.Message, bool) {
 	m, err := a.r.Load(seq)
 	a.err = errors.Join(a.err, err)
