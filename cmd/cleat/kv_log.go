@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -30,6 +31,12 @@ type logRecord struct {
 	Erased    bool        `json:"erased"` // a purge has erased the value and the writer
 }
 
+// logRow is a change with its transaction, which only the table shows.
+type logRow struct {
+	logRecord
+	txn api.RevisionRange
+}
+
 func newLogCommand(k *kvCommand) *cobra.Command {
 	o := kvclient.ChangeOptions{Retained: true, NoValues: true}
 	var limit int
@@ -37,7 +44,8 @@ func newLogCommand(k *kvCommand) *cobra.Command {
 		Use:   "log <bucket> [filter]",
 		Short: "List the changes to a bucket, with revision, time and writer",
 		Long: `Lists the changes to the keys of a bucket, oldest first. Pass a revision or a time from it to --at or to rollback --to:
-either selects the state after that change.
+either selects the state after that change. Changes that were made together share a range of revisions in the column
+Transaction; choose its last revision, or one before its first.
 
 Stream purges and edits of the settings have no revision. With -o, they are printed on standard error.
 
@@ -100,7 +108,7 @@ type logOutput struct {
 	r      *clientRun
 	bucket string
 	list   *cli.ListWriter[logRecord]
-	part   []logRecord
+	part   []logRow
 	first  time.Time // of the first change
 
 	events []api.BucketEvent // not yet listed
@@ -116,7 +124,9 @@ func (o *logOutput) add(e *kvclient.Entry) error {
 	}
 	o.addEvents(e.Revision())
 	c := logRecord{o.bucket, e.Key(), e.Revision(), operation(e), e.Created().UTC(), e.Writer, e.Message, e.Erased}
-	if o.part = append(o.part, c); len(o.part) < logPartMax {
+	o.part = append(o.part, logRow{c, e.Transaction})
+	continues := e.Transaction.From != 0 && e.Transaction.To == 0 // A transaction stays in one table.
+	if len(o.part) < logPartMax || continues && len(o.part) < logPartMax+api.TransactionWritesMax {
 		return nil
 	}
 	return o.flush()
@@ -135,7 +145,7 @@ func (o *logOutput) addEvents(before uint64) {
 		if e.Partial {
 			c.Message = "some revisions"
 		}
-		o.part = append(o.part, c)
+		o.part = append(o.part, logRow{logRecord: c})
 	}
 }
 
@@ -145,7 +155,7 @@ func (c logRecord) isEvent() bool { return c.Revision == 0 }
 func (o *logOutput) cutOff(t time.Time) bool { return o.listed == o.limit && t.Before(o.first) }
 
 func (o *logOutput) flush() error {
-	part := slices.DeleteFunc(o.part, func(c logRecord) bool { return c.isEvent() && o.cutOff(c.Created) })
+	part := slices.DeleteFunc(o.part, func(c logRow) bool { return c.isEvent() && o.cutOff(c.Created) })
 	o.part = part[:0]
 	for _, c := range part {
 		if c.isEvent() && o.r.out.Structured() { // Scripts expect every record to have a key and a revision.
@@ -154,15 +164,16 @@ func (o *logOutput) flush() error {
 		}
 	}
 	if len(part) == 0 || o.r.out.Structured() {
-		return o.list.Write(slices.DeleteFunc(part, logRecord.isEvent))
+		return o.list.Write(project(slices.DeleteFunc(part, logRow.isEvent), func(c logRow) logRecord { return c.logRecord }))
 	}
-	t := o.r.style.NewTable("Changes to "+o.bucket, "Revision", "Time", "Op", "Key", "Writer", "Message")
-	t.SetColumnConfigs([]table.ColumnConfig{{Number: 1, Align: text.AlignRight}})
-	for _, c := range part {
+	transactions := transactionLabels(part)
+	t := o.r.style.NewTable("Changes to "+o.bucket, "Revision", "Time", "Op", "Key", "Writer", "Message", "Transaction")
+	t.SetColumnConfigs([]table.ColumnConfig{{Number: 1, Align: text.AlignRight}, {Number: 7, Hidden: cmp.Or(transactions...) == ""}})
+	for i, c := range part {
 		if c.Erased {
 			c.Operation += " (erased)"
 		}
-		row := []any{c.Revision, cli.Time(c.Created), c.Operation, c.Key, writerText(c.Writer), c.Message}
+		row := []any{c.Revision, cli.Time(c.Created), c.Operation, c.Key, writerText(c.Writer), c.Message, transactions[i]}
 		if c.isEvent() {
 			row[0] = ""
 		}
@@ -170,6 +181,26 @@ func (o *logOutput) flush() error {
 	}
 	cli.Render(o.r.out, t)
 	return o.r.out.Flush()
+}
+
+// transactionLabels names the revisions of each row's transaction. It goes backward, because only the last change of a
+// transaction reveals its end, and a filter may hide that one.
+func transactionLabels(rows []logRow) []string {
+	labels := make([]string, len(rows))
+	var txn api.RevisionRange
+	for i, c := range slices.Backward(rows) {
+		if txn.From == 0 || c.Revision < txn.From {
+			txn = c.txn
+		}
+		switch {
+		case txn.From == txn.To: // A single write.
+		case txn.To == 0:
+			labels[i] = fmt.Sprint("from ", txn.From)
+		default:
+			labels[i] = fmt.Sprintf("%d-%d", txn.From, txn.To)
+		}
+	}
+	return labels
 }
 
 func (o *logOutput) close() error {

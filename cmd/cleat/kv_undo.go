@@ -173,7 +173,8 @@ With --from-backup, it reads that state from a backup instead. That needs no ret
 values that were purged.
 
 A rollback writes new revisions, so watchers follow and revisions never go backward. It skips keys whose earlier value
-has expired or was purged, ephemeral keys, and keys that belong to a lease or a lock.
+has expired or was purged, ephemeral keys, and keys that belong to a lease or a lock. It refuses a moment that would
+split a transaction among the selected keys.
 
 Up to 1,000 changes are one transaction, which fails if any of its keys changed after the preview. A larger rollback is
 a series of transactions. If it is interrupted, run it again to make the remaining changes.`,

@@ -9,7 +9,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/backup"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
@@ -64,9 +63,16 @@ func (s *backupSource) plan(ctx context.Context, r *clientRun, past kvclient.Pas
 	if s.location == "" {
 		plan, err = past.PlanRollback(ctx, filter)
 	} else {
-		plan, err = past.PlanRollbackFrom(ctx, filter, func(ctx context.Context, live *natskv.Bucket, filter string) ([]api.PastEntry, error) {
+		plan, err = past.PlanRollbackFrom(ctx, filter, func(ctx context.Context, live *natskv.Bucket, filter string) (*kvclient.Saved, error) {
 			return s.read(ctx, r, live, filter, past.At)
 		})
+	}
+	if split, ok := errors.AsType[*kvclient.SplitError](err); ok {
+		to := func(revision uint64) string {
+			return r.Target.Command(kvclient.RollbackCommand(past.Bucket, filter, fmt.Sprint(revision), s.flags()...)...)
+		}
+		return nil, &cli.Error{Code: cli.ExitConflict, Err: err,
+			Hints: []string{"to undo the transaction: " + to(split.Before), "to keep it: " + to(split.After)}}
 	}
 	if kvclient.BucketMissing(err) {
 		restore := slices.Concat([]string{"cleat", "backup", "restore", cmp.Or(s.location, "TARGET"), "--bucket", past.Bucket}, s.options())
@@ -79,7 +85,7 @@ func (s *backupSource) plan(ctx context.Context, r *clientRun, past kvclient.Pas
 	return plan, err
 }
 
-func (s *backupSource) read(ctx context.Context, r *clientRun, live *natskv.Bucket, filter string, to *kvclient.Moment) ([]api.PastEntry, error) {
+func (s *backupSource) read(ctx context.Context, r *clientRun, live *natskv.Bucket, filter string, to *kvclient.Moment) (*kvclient.Saved, error) {
 	store, err := s.access.open(s.location)
 	if err != nil {
 		return nil, err
@@ -97,5 +103,5 @@ func (s *backupSource) read(ctx context.Context, r *clientRun, live *natskv.Buck
 	} else {
 		r.out.Printf("%s\n", used)
 	}
-	return keys.Entries, nil
+	return &keys.Saved, nil
 }

@@ -110,6 +110,9 @@ type ReadAtResponse struct {
 	Entries  []PastEntry `json:"entries"`
 	Next     string      `json:"next,omitempty"` // absent on the last page
 
+	// Transaction wrote Revision. Only the first page of a past state has it, and servers before 0.7 omit it.
+	Transaction *Transaction `json:"transaction,omitempty"`
+
 	// Remaining answers a request for Changes with the range of the next page. After the last page, From exceeds To.
 	// Servers before 0.4 omit it.
 	Remaining *RevisionRange `json:"remaining,omitempty"`
@@ -138,6 +141,8 @@ type PastEntry struct {
 	Writer     *Writer `json:"writer,omitempty"`
 	Message    string  `json:"message,omitempty"`
 	WrittenTTL string  `json:"written_ttl,omitempty"` // the Nats-TTL header
+
+	Transaction RevisionRange `json:"transaction,omitzero"` // see BatchRange
 }
 
 // Age replaces the TTL with which the entry was written by what remains of it now, and sets Expired. maxAge is the

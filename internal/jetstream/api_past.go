@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 const (
@@ -68,8 +69,9 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 				}
 			}
 		} else if at, refused = resolveMoment(a, req, st.LastSeq, now); refused == nil {
-			if refused = checkMirrored(m, gaps, at); refused == nil {
+			if refused = checkMirrored(gaps, at); refused == nil {
 				resp = c.pastPage(m, a, req, at, now)
+				resp.Transaction = c.transactionAt(a, req, at.Seq, st.LastSeq)
 			}
 		}
 		err = a.Err()
@@ -119,9 +121,8 @@ func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, no
 	return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is outside the retention window; the oldest available moment is %s", name, oldest))
 }
 
-// checkMirrored refuses a moment at which a mirror would show a state that its origin never had. A bucket with sources has
-// its own revisions, and its past states are those that its readers saw.
-func checkMirrored(m *stream.Stream, gaps []stream.CopyGap, at changelog.Moment) *api.Error {
+// checkMirrored refuses a moment at which a mirror, promoted or not, would show a state that its origin never had.
+func checkMirrored(gaps []stream.CopyGap, at changelog.Moment) *api.Error {
 	for _, g := range gaps {
 		first := g.Seqs.First()
 		if at.Time != 0 { // The times of the missing revisions are unknown.
@@ -129,10 +130,25 @@ func checkMirrored(m *stream.Stream, gaps []stream.CopyGap, at changelog.Moment)
 		}
 		if g.Mirrored && first <= at.Seq && at.Seq < g.Seqs.Last() {
 			return api.ErrMomentUnavailable.With(fmt.Sprintf(
-				"the mirror has missed changes between revisions %d and %d, so its past is incomplete; read the origin bucket", g.Seqs.First(), g.Seqs.Last()))
+				"the mirror has missed changes between revisions %d and %d, so its past is incomplete; choose a later moment, or read the origin bucket", g.Seqs.First(), g.Seqs.Last()))
 		}
 	}
 	return nil
+}
+
+// transactionAt returns the transaction that wrote a revision, for the first page of a past state.
+func (c keysCall) transactionAt(a *changelog.Archive, req *api.ReadAtRequest, revision, last uint64) *api.Transaction {
+	if present := req.Revision == nil && req.Time == nil && req.Ago == 0; present || req.After != "" {
+		return nil
+	}
+	selected := subject.NewSet(c.request.Filters(c.filter))
+	return api.FindTransaction(revision, func(seq uint64) api.Write {
+		if seq == 0 || seq > last {
+			return api.Write{}
+		}
+		m := a.Revision(seq)
+		return api.Write{Batch: api.BatchRangeOf(seq, m.Header), Time: m.Time, Selected: m.Seq != 0 && selected.Match(m.Subject)}
+	})
 }
 
 func momentText(nanos int64) string { return time.Unix(0, nanos).UTC().Format(time.RFC3339Nano) }
@@ -198,6 +214,7 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 				e.Message = strings.TrimSpace(string(value))
 			}
 		}
+		e.Transaction = api.BatchRangeOf(rec.Seq, rec.Header)
 		e.WrittenTTL = string(header.Get(rec.Header, header.TTL))
 		if req.NoValues {
 			e.Value = nil

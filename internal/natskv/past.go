@@ -1,6 +1,7 @@
 package natskv
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -13,15 +14,16 @@ import (
 
 // ReadAt returns the entries, including delete markers, that the keys matching a filter had at a past revision or time.
 // They are sorted by key. ReadAt stores the exact revision and time in req, so that another read with req sees the same
-// state.
-func (b *Bucket) ReadAt(ctx context.Context, filter string, req *api.ReadAtRequest) (entries []api.PastEntry, err error) {
+// state. txn is the transaction that wrote that revision, or nil.
+func (b *Bucket) ReadAt(ctx context.Context, filter string, req *api.ReadAtRequest) (entries []api.PastEntry, txn *api.Transaction, err error) {
 	for req.After = ""; ; {
-		page, err := b.PageAt(ctx, filter, req)
+		page, err := b.pageAt(ctx, filter, req)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		if entries = append(entries, page...); req.After == "" {
-			return entries, nil
+		entries, txn = append(entries, page.Entries...), cmp.Or(txn, page.Transaction)
+		if req.After == "" {
+			return entries, txn, nil
 		}
 	}
 }
@@ -29,15 +31,19 @@ func (b *Bucket) ReadAt(ctx context.Context, filter string, req *api.ReadAtReque
 // PageAt returns one page of ReadAt. It advances req to the next page of the same state; req.After is empty after the
 // last one.
 func (b *Bucket) PageAt(ctx context.Context, filter string, req *api.ReadAtRequest) ([]api.PastEntry, error) {
+	page, err := b.pageAt(ctx, filter, req)
+	return page.Entries, err
+}
+
+func (b *Bucket) pageAt(ctx context.Context, filter string, req *api.ReadAtRequest) (page api.ReadAtResponse, err error) {
 	if !kv.ValidPattern(filter) {
-		return nil, jetstream.ErrInvalidKey
+		return page, jetstream.ErrInvalidKey
 	}
-	var page api.ReadAtResponse
 	if err := b.request(ctx, api.ReadAtSubject, filter, req, &page); err != nil {
-		return nil, err
+		return page, err
 	}
 	req.Revision, req.Time, req.Ago, req.After = &page.Revision, page.Time, 0, page.Next
-	return page.Entries, nil
+	return page, nil
 }
 
 // ErrNoChanges means that the server cannot list the changes in a retention window.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -44,7 +45,7 @@ type Keys struct {
 	Backup   string
 	AsOf     time.Time
 	Revision uint64
-	Entries  []api.PastEntry // see kvclient.SavedState
+	kvclient.Saved
 }
 
 // ReadKeys returns a bucket's keys at a moment, for a rollback. It verifies every file that the state depends on.
@@ -243,12 +244,23 @@ func (s *Store) readKeys(ctx context.Context, p *point, prefix, filter string) (
 	}
 	st.model.expire(p.asOf.UnixNano())
 	stored, newest := st.model.revisions(), map[string]api.PastEntry{}
+	shapeKeys, shapes := keyfile.ShapeKeysAbove(filter), []api.PastEntry(nil)
+	near := map[uint64]api.Write{} // A checkpoint never ends inside a transaction, so the files have all of it.
 	collect := func(m *storage.Message) error {
 		key, isKey := strings.CutPrefix(m.Subject, prefix)
-		if _, ok := slices.BinarySearch(stored, m.Seq); ok && isKey && subject.Match(filter, key) {
-			newest[key] = api.PastEntry{Key: key, Revision: m.Seq, Created: time.Unix(0, m.Time).UTC(), Value: slices.Clone(m.Data),
-				Deleted: kv.OperationOf(m.Header) != kv.Put, Erased: st.blanks[m.Seq], TTL: ownTTL(m, &p.segment.Config),
-				Leased: slices.ContainsFunc(api.LeaseHeaders, func(name string) bool { return header.Has(m.Header, name) })}
+		selected := isKey && subject.Match(filter, key)
+		_, isStored := slices.BinarySearch(stored, m.Seq)
+		isNear := max(m.Seq, st.last)-min(m.Seq, st.last) <= api.TransactionWritesMax
+		if isNear {
+			near[m.Seq] = api.Write{Batch: api.BatchRangeOf(m.Seq, m.Header), Time: m.Time, Selected: selected}
+		}
+		if selected && isStored {
+			newest[key] = st.pastEntry(key, m, p)
+		} else if isKey && slices.Contains(shapeKeys, key) && m.Seq <= st.last+api.TransactionWritesMax {
+			if !isNear { // Of the versions before the transaction, only the last one matters.
+				shapes = slices.DeleteFunc(shapes, func(e api.PastEntry) bool { return e.Key == key })
+			}
+			shapes = append(shapes, st.pastEntry(key, m, p))
 		}
 		return nil
 	}
@@ -257,5 +269,14 @@ func (s *Store) readKeys(ctx context.Context, p *point, prefix, filter string) (
 			return nil, err
 		}
 	}
-	return &Keys{Backup: p.backup, AsOf: p.asOf, Revision: st.last, Entries: slices.Collect(maps.Values(newest))}, nil
+	txn := api.FindTransaction(st.last, func(seq uint64) api.Write { return near[seq] })
+	shapes = slices.DeleteFunc(shapes, func(e api.PastEntry) bool { return e.Revision > txn.Boundary(st.last) })
+	saved := kvclient.Saved{Entries: slices.Collect(maps.Values(newest)), Shapes: shapes, Transaction: txn}
+	return &Keys{Backup: p.backup, AsOf: p.asOf, Revision: st.last, Saved: saved}, nil
+}
+
+func (st *state) pastEntry(key string, m *storage.Message, p *point) api.PastEntry {
+	return api.PastEntry{Key: key, Revision: m.Seq, Created: time.Unix(0, m.Time).UTC(), Value: slices.Clone(m.Data),
+		Deleted: kv.OperationOf(m.Header) != kv.Put, Erased: st.blanks[m.Seq], TTL: ownTTL(m, &p.segment.Config),
+		Leased: slices.ContainsFunc(api.LeaseHeaders, func(name string) bool { return header.Has(m.Header, name) })}
 }

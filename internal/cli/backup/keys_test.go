@@ -77,6 +77,28 @@ func TestKeysAtEveryMomentOfAnEncryptedBackup(t *testing.T) {
 	}
 }
 
+func TestKeysReportASplitTransaction(t *testing.T) {
+	r := newRig(t)
+	r.bucket("B", 1)
+	_, step := r.follow()
+	b := must(natskv.Open(r.ctx, r.js, "B"))
+	for range 2 {
+		must(b.Commit(r.ctx, []natskv.Op{{Key: "db.a"}, {Key: "db.b"}, {Key: "_shape"}}))
+		step()
+	}
+	read := func(filter string, revision uint64) *Keys {
+		return must(r.store.ReadKeys(r.ctx, r.session, KeysQuery{Live: b, Filter: filter, Revision: &revision, Notify: quiet}))
+	}
+	if txn := read("db.>", 4).Transaction; !txn.Split() || txn.From != 4 || txn.To != 6 {
+		t.Errorf("the transaction is %+v", txn)
+	}
+	for filter, shape := range map[string]uint64{"db.a": 6, "db.b": 3} {
+		if k := read(filter, 4); k.Transaction.Split() || k.Shapes[len(k.Shapes)-1].Revision != shape {
+			t.Errorf("%s: got %+v with %+v, want the shape of revision %d", filter, k.Transaction, k.Shapes, shape)
+		}
+	}
+}
+
 func TestKeysWaitForTheNextCheckpoint(t *testing.T) {
 	r := newRig(t)
 	b := r.bucket("B", 1)

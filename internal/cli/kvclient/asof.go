@@ -12,7 +12,6 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -151,8 +150,7 @@ func (c AsOf) Keys(ctx context.Context, filter string, values bool) ([]jetstream
 }
 
 func (c AsOf) past() Past {
-	at := &Moment{text: fmt.Sprint("revision ", c.Revision), req: api.ReadAtRequest{Revision: &c.Revision}}
-	return Past{Client: c.Client, Bucket: c.Bucket, At: at}
+	return Past{Client: c.Client, Bucket: c.Bucket, At: momentAt(c.Revision)}
 }
 
 var errRemoved = errors.New("can no longer be reconstructed")

@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -18,6 +19,8 @@ type Entry struct {
 	TTL     string // the Nats-TTL header
 	Erased  bool   // a purge has erased the value from the retention window
 	Leased  bool   // the value belongs to a lease, a session or a lock
+
+	Transaction api.RevisionRange // see api.BatchRange
 
 	bucket string
 	entry  natskv.Entry
@@ -55,8 +58,9 @@ func (e *Entry) Operation() jetstream.KeyValueOp {
 
 func newEntry(bucket string, e *natskv.Entry) *Entry {
 	leased := e.Operation == kv.Put && slices.ContainsFunc(api.LeaseHeaders, func(name string) bool { return e.Header.Get(name) != "" })
+	txn := api.BatchRange(e.Revision, e.Header.Get(header.BatchID), e.Header.Get(header.BatchSequence), e.Header.Get(header.BatchCommit))
 	return &Entry{Writer: api.ParseWriter(e.Header.Get(api.HeaderWriter)), Message: e.Header.Get(api.HeaderMessage),
-		TTL: e.Header.Get(jetstream.MsgTTLHeader), Leased: leased, bucket: bucket, entry: *e}
+		TTL: e.Header.Get(jetstream.MsgTTLHeader), Leased: leased, Transaction: txn, bucket: bucket, entry: *e}
 }
 
 func pastEntry(bucket string, e *api.PastEntry) *Entry {
@@ -66,6 +70,6 @@ func pastEntry(bucket string, e *api.PastEntry) *Entry {
 	} else if e.Deleted {
 		op = kv.Delete
 	}
-	return &Entry{Writer: e.Writer, Message: e.Message, TTL: e.WrittenTTL, Erased: e.Erased, Leased: e.Leased, bucket: bucket,
-		entry: natskv.Entry{Key: e.Key, Value: e.Value, Revision: e.Revision, Created: e.Created, Operation: op}}
+	return &Entry{Writer: e.Writer, Message: e.Message, TTL: e.WrittenTTL, Erased: e.Erased, Leased: e.Leased, Transaction: e.Transaction,
+		bucket: bucket, entry: natskv.Entry{Key: e.Key, Value: e.Value, Revision: e.Revision, Created: e.Created, Operation: op}}
 }

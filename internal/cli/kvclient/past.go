@@ -1,6 +1,7 @@
 package kvclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,22 @@ type Moment struct {
 	text string
 	when cli.When
 	req  api.ReadAtRequest
+
+	txn    *api.Transaction // that wrote the revision; it selects the keys of all reads so far
+	warned bool             // of a split transaction
+}
+
+// momentAt returns the moment of a revision.
+func momentAt(revision uint64) *Moment {
+	return &Moment{text: fmt.Sprint("revision ", revision), req: api.ReadAtRequest{Revision: &revision}}
+}
+
+// addRead records the transaction that a read has reported. Separate reads can split one, although none does by itself.
+func (m *Moment) addRead(txn *api.Transaction) {
+	if txn != nil && m.txn != nil {
+		txn.Applied, txn.Pending = txn.Applied || m.txn.Applied, txn.Pending || m.txn.Pending
+	}
+	m.txn = cmp.Or(txn, m.txn)
 }
 
 // Given reports whether the flag was set.
@@ -107,7 +124,8 @@ func RollbackCommand(bucket, filter, to string, flags ...string) []string {
 }
 
 func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.PastEntry, error) {
-	entries, err := b.ReadAt(ctx, filter, &c.At.req)
+	entries, txn, err := b.ReadAt(ctx, filter, &c.At.req)
+	c.At.addRead(txn)
 	var refused *jetstream.APIError
 	switch answered := errors.As(err, &refused); {
 	case answered && uint16(refused.ErrorCode) == api.ErrMomentUnavailable.ErrCode:
@@ -123,6 +141,21 @@ func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.
 			Hints: []string{c.BackupHint(&b.Info.Config, filter)}}
 	}
 	return entries, Explain(err, c.Bucket, filter)
+}
+
+// warnOfSplit warns, once, if the keys that were read have only a part of a transaction.
+func (c Past) warnOfSplit() {
+	if t := c.At.txn; t.Split() && !c.At.warned {
+		c.At.warned = true
+		c.warn(fmt.Sprintf("that moment is inside a transaction, so no reader saw these values together; use revision %d (before it) or %d (after it)",
+			t.From-1, t.To))
+	}
+}
+
+func (c Past) warn(text string) {
+	if c.Warn != nil {
+		c.Warn(text)
+	}
 }
 
 func (c Past) entry(e *api.PastEntry) jetstream.KeyValueEntry { return pastEntry(c.Bucket, e) }
@@ -151,6 +184,7 @@ func (c Past) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry
 			found = append(found, c.entry(&entries[0]))
 		}
 	}
+	c.warnOfSplit()
 	if len(missing) > 0 {
 		err = &cli.Error{Code: cli.ExitNotFound, Hints: hints,
 			Err: fmt.Errorf("key not found: %s > %s at %s", c.Bucket, strings.Join(missing, ", "), c.At)}
@@ -167,6 +201,7 @@ func (c Past) Entries(ctx context.Context, filter string, values bool) (found []
 	}
 	c.At.req.NoValues = !values
 	entries, err := c.read(ctx, b, filter)
+	c.warnOfSplit()
 	for i := range entries {
 		if e := &entries[i]; e.Erased {
 			erased = append(erased, e.Key)
@@ -174,8 +209,8 @@ func (c Past) Entries(ctx context.Context, filter string, values bool) (found []
 			found = append(found, c.entry(e))
 		}
 	}
-	if len(erased) > 0 && c.Warn != nil {
-		c.Warn(c.Target.Suggest("a purge has erased values, but " + c.BackupHint(&b.Info.Config, filter)))
+	if len(erased) > 0 {
+		c.warn(c.Target.Suggest("a purge has erased values, but " + c.BackupHint(&b.Info.Config, filter)))
 	}
 	return found, erased, err
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -36,6 +37,8 @@ type Rollback struct {
 	Matched int      // keys that match the filter, then or now
 	Hints   []string // how to restore skipped keys
 
+	filter  string
+	marks   []Change                 // of shapes, before a rollback in several transactions
 	agedOut bool                     // the bucket's TTL is the reason for a skip
 	ttls    map[string]time.Duration // by key; see api.PastEntry.TTL
 	made    time.Time
@@ -55,6 +58,13 @@ func (plan *Rollback) TTLsExtended() (keys []string, to time.Duration) {
 
 // SkippedKey is a key that a rollback does not restore, although it differs from its earlier state.
 type SkippedKey struct{ Key, Reason string }
+
+// SplitError refuses a rollback to a moment inside a transaction that writes selected keys on both sides of it.
+type SplitError struct{ Before, After uint64 }
+
+func (e *SplitError) Error() string {
+	return fmt.Sprintf("nothing was rolled back: that moment is inside a transaction; use revision %d (before it) or %d (after it)", e.Before, e.After)
+}
 
 // PlanRollback returns the changes that restore the keys matching a filter to their state at c.At.
 func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error) {
@@ -77,6 +87,7 @@ func (c Past) PlanRollbackFrom(ctx context.Context, filter string, saved SavedSt
 	if err := c.RequireAll(ctx, c.Bucket, filter, "a rollback"); err != nil {
 		return nil, err
 	}
+	c.Tolerate(keyfile.ShapeKey)
 	var plan *Rollback
 	if saved != nil {
 		plan, err = c.planFromSaved(ctx, b, filter, saved)
@@ -110,6 +121,7 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 		return nil, c.notRetained(b, filter)
 	}
 	cfg, made := &b.Info.Config, time.Now()
+	c.At.txn = nil // Only this filter counts.
 	then, err := c.read(ctx, b, filter)
 	if err != nil {
 		return nil, err
@@ -118,7 +130,14 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 	if err != nil {
 		return nil, err
 	}
-	plan := c.plan(then, now, cfg)
+	shapes, err := c.pastShapes(ctx, b, filter)
+	if err != nil {
+		return nil, err
+	}
+	plan, err := c.planWhole(ctx, b, filter, &Saved{then, shapes, c.At.txn}, now)
+	if err != nil {
+		return nil, err
+	}
 	plan.made, plan.agedOut = made, agedOut(then, plan, b.Info.TimeStamp.Add(time.Since(made)))
 	if slices.ContainsFunc(plan.Skipped, func(s SkippedKey) bool { return s.Reason == "purged" }) {
 		plan.Hints = append(plan.Hints, c.BackupHint(cfg, filter))
@@ -131,6 +150,16 @@ func agedOut(then []api.PastEntry, plan *Rollback, now time.Time) bool {
 	ttl := plan.config.MaxAge
 	return ttl > 0 && slices.ContainsFunc(plan.Skipped, func(s SkippedKey) bool { return s.Reason == "expired" }) &&
 		slices.ContainsFunc(then, func(e api.PastEntry) bool { return e.Expired && !e.Deleted && now.Sub(e.Created) >= ttl })
+}
+
+// planWhole plans a rollback that splits no transaction and no nested file.
+func (c Past) planWhole(ctx context.Context, b *natskv.Bucket, filter string, then *Saved, now []api.PastEntry) (*Rollback, error) {
+	if t := then.Transaction; t.Split() {
+		return nil, &SplitError{t.From - 1, t.To}
+	}
+	plan := c.plan(then.Entries, now, &b.Info.Config)
+	plan.filter = filter
+	return plan, c.planShapes(ctx, b, plan, then, now)
 }
 
 // plan computes the changes.
@@ -189,27 +218,46 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 	if err != nil {
 		return nil, Explain(err, c.Bucket, "")
 	}
+	if err := c.mark(ctx, b, plan); err != nil {
+		return nil, c.explainRoll(err)
+	}
 	for len(results) < len(plan.Changes) {
-		batch, err := plan.batch(plan.Changes[len(results):])
-		if err != nil {
-			return results, err
+		remaining := plan.Changes[len(results):]
+		batch := firstBatch(remaining)
+		revision, err := c.commit(ctx, b, plan, batch, shapeChecks(remaining[len(batch):]))
+		retry := false
+		switch {
+		case err == nil:
+			for i := range batch {
+				results = append(results, ChangeResult{Revision: revision - uint64(len(batch)-1-i)})
+			}
+		case natskv.WrongRevision(err):
+			retry = forgetCompacted(ctx, b, batch)
+		case natskv.Denied(err):
+			retry = c.dropEnclosingShape(plan, batch, err)
 		}
-		ops := c.ops(batch)
-		for i := range ops {
-			ops[i].Splittable = true
-		}
-		revision, err := b.Commit(ctx, ops)
-		if natskv.WrongRevision(err) && forgetCompacted(ctx, b, plan.Changes[len(results):][:len(batch)]) {
-			continue
-		}
-		if err != nil {
+		if err != nil && !retry {
 			return results, c.explainRoll(err)
-		}
-		for i := range batch {
-			results = append(results, ChangeResult{Revision: revision - uint64(len(batch)-1-i)})
 		}
 	}
 	return results, nil
+}
+
+// commit makes changes in one transaction. It does without the checks where the server cannot make them.
+func (c Past) commit(ctx context.Context, b *natskv.Bucket, plan *Rollback, batch []Change, checks []natskv.Op) (revision uint64, err error) {
+	steps, err := plan.steps(batch)
+	if err != nil {
+		return 0, err
+	}
+	ops := c.ops(steps)
+	for i := range ops {
+		ops[i].Splittable = true
+	}
+	revision, err = b.Commit(ctx, slices.Concat(ops, checks))
+	if len(checks) > 0 && natskv.Permanent(err) && !natskv.WrongRevision(err) {
+		return b.Commit(ctx, ops)
+	}
+	return revision, err
 }
 
 // forgetCompacted makes changes expect no entry where they expect a marker that has been compacted since the preview. It
@@ -256,20 +304,27 @@ func (c Past) explainRoll(err error) error {
 	return e
 }
 
-// batch returns the steps of one transaction. It takes as many changes from the start of the list as fit.
-func (plan *Rollback) batch(changes []Change) (batch []Step, err error) {
+// firstBatch returns as many changes from the start of the list as fit in one transaction.
+func firstBatch(changes []Change) []Change {
 	size := 0
-	for _, change := range changes[:min(len(changes), rollbackChangesMax)] {
-		if size += rollbackOverhead + len(change.Key) + len(change.After); size > rollbackBytesMax && len(batch) > 0 {
-			break
+	for i, change := range changes {
+		size += rollbackOverhead + len(change.Key) + len(change.After)
+		if i == rollbackChangesMax || size > rollbackBytesMax && i > 0 {
+			return changes[:i]
 		}
+	}
+	return changes
+}
+
+func (plan *Rollback) steps(changes []Change) (steps []Step, err error) {
+	for _, change := range changes {
 		step, err := plan.step(change)
 		if err != nil {
 			return nil, err
 		}
-		batch = append(batch, step)
+		steps = append(steps, step)
 	}
-	return batch, nil
+	return steps, nil
 }
 
 // step returns the conditional write that makes a change.

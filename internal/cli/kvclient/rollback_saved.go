@@ -11,8 +11,15 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// SavedState reads from a backup the newest entry of each key that matches a filter. Their TTLs are as they were written.
-type SavedState func(ctx context.Context, live *natskv.Bucket, filter string) ([]api.PastEntry, error)
+// Saved is the earlier state of the keys that match a filter.
+type Saved struct {
+	Entries     []api.PastEntry  // the newest of each key
+	Shapes      []api.PastEntry  // of keyfile.ShapeKeysAbove, oldest first; the last entry of a key counts
+	Transaction *api.Transaction // that wrote the state's revision, or nil
+}
+
+// SavedState reads a state from a backup. Its TTLs are as they were written.
+type SavedState func(ctx context.Context, live *natskv.Bucket, filter string) (*Saved, error)
 
 // planFromSaved compares a saved state with the live bucket, which needs no retention window.
 func (c Past) planFromSaved(ctx context.Context, b *natskv.Bucket, filter string, saved SavedState) (*Rollback, error) {
@@ -24,8 +31,8 @@ func (c Past) planFromSaved(ctx context.Context, b *natskv.Bucket, filter string
 	if b, err = b.Reopen(ctx); err != nil { // Reading the backup may have taken long.
 		return nil, Explain(err, c.Bucket, "")
 	}
-	for i := range then {
-		then[i].Age(b.Info.Config.MaxAge, b.Info.TimeStamp)
+	for i := range then.Entries {
+		then.Entries[i].Age(b.Info.Config.MaxAge, b.Info.TimeStamp)
 	}
 	var now []api.PastEntry
 	err = c.Scan(ctx, b, filter, WatchOptions{}, func(found jetstream.KeyValueEntry) error {
@@ -37,7 +44,10 @@ func (c Past) planFromSaved(ctx context.Context, b *natskv.Bucket, filter string
 	if err != nil {
 		return nil, Explain(err, c.Bucket, filter)
 	}
-	plan := c.plan(then, now, &b.Info.Config)
-	plan.made, plan.agedOut = made, agedOut(then, plan, b.Info.TimeStamp)
+	plan, err := c.planWhole(ctx, b, filter, then, now)
+	if err != nil {
+		return nil, err
+	}
+	plan.made, plan.agedOut = made, agedOut(then.Entries, plan, b.Info.TimeStamp)
 	return plan, nil
 }

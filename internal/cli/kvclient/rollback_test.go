@@ -27,7 +27,7 @@ func TestRollbackPlan(t *testing.T) {
 	}
 	plan := Past{}.plan(then, now, &jetstream.StreamConfig{Metadata: map[string]string{api.MetadataKeepTTL: "true"}})
 	plan.made = time.Now()
-	batch, err := plan.batch(plan.Changes)
+	batch, err := plan.steps(plan.Changes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestRollbackPlan(t *testing.T) {
 	}
 
 	plan.made = plan.made.Add(-2 * time.Hour)
-	if _, err := plan.batch(plan.Changes); err == nil {
+	if _, err := plan.steps(plan.Changes); err == nil {
 		t.Error("a value that expired after the preview is written")
 	}
 }

@@ -18,7 +18,7 @@ import (
 // Limits on atomic batches. They match nats-server's, except for the limits on bytes, which cleat adds because a batch
 // is one Raft log entry.
 const (
-	batchMembersMax = 1000
+	batchMembersMax = api.TransactionWritesMax
 	batchBodyMax    = 16 << 20 // of the messages that an atomic or fast batch has not proposed yet
 	batchIDMax      = 64
 	batchesMax      = 50 // open batches per stream and user
