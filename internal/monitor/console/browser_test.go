@@ -163,7 +163,8 @@ func makeMistakes(url string) error {
 	return errors.Join(err, wrong, kv.Delete(ctx, "db.port"), kv.Purge(ctx, "token"), put("stray", "1"))
 }
 
-// makeLeases creates a bucket with a session and with a leased lock that has a waiter.
+// makeLeases creates a bucket with a session and two locks that have a waiter: a leased key, and one that the
+// server keeps.
 func makeLeases(url string) error {
 	// The connection stays open as the session's owner. The server closes it when the console ends the session.
 	nc, err := nats.Connect(url, nats.UserInfo("bob", "pw-bob"), nats.NoReconnect())
@@ -191,6 +192,11 @@ func makeLeases(url string) error {
 	} {
 		if err == nil {
 			_, err = js.PublishMsg(ctx, m)
+		}
+	}
+	for _, id := range []string{"holder", "waiter"} {
+		if err == nil {
+			_, err = nc.Request("$JS.API.CLEAT.LOCK.ACQUIRE.services.report", fmt.Appendf(nil, `{"id":%q,"ttl":%d}`, id, time.Hour), time.Minute)
 		}
 	}
 	return err

@@ -24,6 +24,7 @@ export interface Lock {
 /** Queue is the server's queue of a lock. It names only the first waiters. */
 interface Queue {
   key: string;
+  token?: number; // of its holder
   waiting: number;
   waiters: string[];
 }
@@ -64,6 +65,13 @@ async function listQueues(b: Bucket, last: string): Promise<Map<string, Queue> |
     after = page.next;
   }
   return all;
+}
+
+/** lockOf returns the queue of the lock that the server has granted with an entry, or null if it knows of none. */
+export async function lockOf(b: Bucket, e: Entry): Promise<Queue | null> {
+  const subject = `$JS.API.CLEAT.LOCK.LIST.${b.name}.${e.key}`;
+  if (!e.lease || !mayPublish(subject)) return null;
+  return (await request<{ locks: Queue[] }>(subject, {})).locks.find((q) => q.token === e.revision) ?? null;
 }
 
 export const mayRevoke = (b: Bucket, id: string) => mayPublish(subjectOf(b, "REVOKE", id));

@@ -1,9 +1,10 @@
 // The past of a bucket with a retention window: its changes, its keys at a moment, and the rollback to that moment.
 import { changesMax, same } from "./changes";
 import { parseDuration, plural } from "./format";
-import { matches } from "./session";
+import { matches, mayPublish } from "./session";
 import { type Bucket, compare, describeWriter, type Entry, now, read, type Writer } from "./store";
-import type { Step } from "./txn";
+import { decode } from "./text";
+import { batchesOf, type Step } from "./txn";
 
 /** Moment names a state of a bucket. ago is in nanoseconds; without any field, it is the present. */
 export interface Moment {
@@ -20,11 +21,25 @@ export interface PastEntry extends Entry {
   remaining: number; // of its own TTL, in nanoseconds; 0: it has none; -1: it never expires
 }
 
+/** Transaction wrote the revision of a state. Inside it, applied and pending tell whether it writes selected keys up to that revision, and after it. */
+export interface Transaction {
+  from: number;
+  to: number;
+  applied?: boolean;
+  pending?: boolean;
+}
+
+/** splitBy returns the transaction of which a state has only a part. */
+export function splitBy({ transaction: t }: State): Transaction | null {
+  return t?.applied && t.pending ? t : null;
+}
+
 /** State is the keys at a moment. */
 export interface State {
   at: Moment; // resolved by the server, so that it names the same state in later requests
   entries: PastEntry[];
   truncated: boolean;
+  transaction: Transaction | undefined;
   oldest: { revision: number; time: Date }; // the start of the window
 }
 
@@ -33,16 +48,19 @@ interface Page {
   revision: number;
   time?: string;
   next?: string;
+  transaction?: Transaction;
   remaining?: { from: number; to?: number };
   oldest_revision?: number;
   oldest_time?: string;
   entries: {
     key: string; revision: number; created: string; value?: string; deleted?: boolean; leased?: boolean; erased?: boolean; expired?: boolean; ttl?: number;
-    purge?: boolean; writer?: Writer; message?: string; written_ttl?: string;
+    purge?: boolean; writer?: Writer; message?: string; written_ttl?: string; transaction?: { from: number; to?: number };
   }[];
 }
 
 const bytesMax = 256 << 20; // of the values that one read holds in memory
+
+const readSubject = (b: Bucket, pattern: string) => `$JS.API.CLEAT.AT.${b.stream}.${b.prefix}${pattern}`;
 
 export function retentionOf(b: Bucket): string {
   return b.info.config.metadata?.["cleat.retain"] ?? "";
@@ -72,18 +90,20 @@ export function checkPattern(pattern: string): void {
 
 /** readAt returns the keys that match a pattern at a moment, in order and with delete markers. It stops after about changesMax keys. */
 export async function readAt(b: Bucket, pattern: string, at: Moment): Promise<State> {
-  const subject = `$JS.API.CLEAT.AT.${b.stream}.${b.prefix}${pattern}`;
+  const subject = readSubject(b, pattern);
   const entries: PastEntry[] = [];
+  let transaction: Transaction | undefined;
   for (let after = "", bytes = 0; ; ) {
     const p = (await now().nc.request(subject, JSON.stringify({ ...at, after }), { timeout: 20_000 })).json<Page>();
     if (p.error) throw new Error(`Cannot read ${b.name} at that moment: ${p.error.description}.`);
     at = p.time ? { revision: p.revision, time: p.time } : { revision: p.revision };
+    transaction ??= p.transaction;
     for (const e of p.entries) {
       entries.push(entryOf(e));
       bytes += entries.at(-1)!.size;
     }
     if (!p.next || entries.length > changesMax || bytes > bytesMax) {
-      return { at, entries, truncated: !!p.next, oldest: { revision: p.oldest_revision ?? 0, time: new Date(p.oldest_time ?? 0) } };
+      return { at, entries, transaction, truncated: !!p.next, oldest: { revision: p.oldest_revision ?? 0, time: new Date(p.oldest_time ?? 0) } };
     }
     after = p.next;
   }
@@ -95,6 +115,7 @@ function entryOf(e: Page["entries"][number]): PastEntry {
     key: e.key, revision: e.revision, operation: e.purge ? "PURGE" : e.deleted ? "DEL" : "PUT", created: new Date(e.created), size: value.length, value,
     ttl: e.written_ttl ?? "", writer: e.writer ? describeWriter(e.writer) : "", message: e.message ?? "", expiry: false, lease: "", session: "", claim: "",
     erased: !!e.erased, expired: !!e.expired, leased: !!e.leased, remaining: e.ttl ?? 0,
+    transaction: e.transaction && e.transaction.from !== e.transaction.to ? e.transaction.from : 0,
   };
 }
 
@@ -121,7 +142,7 @@ async function retainedHistory(b: Bucket, key: string): Promise<Entry[]> {
     let range: Entry[] = [];
     for (let from = Math.max(1, to - span + 1); from <= to; ) {
       const body = JSON.stringify({ changes: { from, to } });
-      const p = (await now().nc.request(`$JS.API.CLEAT.AT.${b.stream}.${b.prefix}${key}`, body, { timeout: 20_000 })).json<Page>();
+      const p = (await now().nc.request(readSubject(b, key), body, { timeout: 20_000 })).json<Page>();
       if (!p.remaining) throw new Error(`Cannot read the retention window: ${p.error?.description ?? "a server needs an upgrade"}.`);
       range = range.concat(p.entries.filter((e) => !e.erased).map(entryOf)).slice(-historyMax);
       from = p.remaining.from > (p.remaining.to ?? 0) ? Infinity : p.remaining.from;
@@ -162,6 +183,7 @@ export async function changesBetween(b: Bucket, pattern: string, above: number, 
 export interface Rollback {
   changes: Step[];
   skipped: { key: string; reason: string }[];
+  shapeRisk: string; // how it may damage a nested file, or ""
 }
 
 export async function planRollback(b: Bucket, pattern: string, at: Moment): Promise<Rollback> {
@@ -170,12 +192,14 @@ export async function planRollback(b: Bucket, pattern: string, at: Moment): Prom
   if (then.truncated || current.truncated) {
     throw new Error(`The console compares at most ${plural(changesMax, "key")} or 256 MiB at a time. Narrow the filter, or use cleat kv rollback.`);
   }
+  const split = splitBy(then);
+  if (split) throw new Error(`That moment is inside a transaction. Use revision ${split.from - 1} (before it) or ${split.to} (after it).`);
   const byKey = (s: State) => new Map(s.entries.map((e) => [e.key, e]));
   const [earlier, present] = [byKey(then), byKey(current)];
   const { metadata, max_age } = b.info.config;
   const inherits = metadata?.["cleat.keep_ttl"] === "true" && !max_age; // A write without a TTL gets that of the value it replaces.
   const filters = metadata?.["cleat.ephemeral"]?.split(/[, ]/).filter(Boolean) ?? [];
-  const plan: Rollback = { changes: [], skipped: [] };
+  const plan: Rollback = { changes: [], skipped: [], shapeRisk: "" };
   for (const key of [...new Set([...earlier.keys(), ...present.keys()])].sort(compare)) {
     const [was, is] = [earlier.get(key), present.get(key)].map((e) => (e?.operation === "PUT" ? e : undefined));
     if ((!was && !is) || key.includes("._cleat.")) continue; // Such keys are the state of locks and transactions.
@@ -191,5 +215,27 @@ export async function planRollback(b: Bucket, pattern: string, at: Moment): Prom
     const deadline = remaining > 0 ? began + remaining / 1e6 : 0;
     plan.changes.push({ key, before: present.get(key) ?? null, after: was?.value ?? null, ttl: never ? "never" : "", deadline });
   }
+  plan.shapeRisk = await shapeRisk(b, pattern, then, current, plan.changes);
   return plan;
+}
+
+const shapeKey = "_shape";
+
+/** shapeRisk tells why a rollback needs the command line, which alone edits the shapes of nested files. */
+async function shapeRisk(b: Bucket, pattern: string, then: State, current: State, changes: Step[]): Promise<string> {
+  const tokens = pattern.split(".");
+  const enclosing = tokens.map((_, i) => [...tokens.slice(0, i), shapeKey].join(".")).filter((key) => !/[*>]/.test(key) && !matches(pattern, key));
+  // A user who may read only a section cannot learn whether it has a shape.
+  const readable = enclosing.filter((key) => mayPublish(readSubject(b, key)));
+  const shapesOf = async (state: State) => {
+    const outer = await Promise.all(readable.map((key) => readAt(b, key, state.at).then((s) => s.entries, () => [])));
+    const shapes = state.entries.concat(...outer).filter((e) => e.operation === "PUT" && e.key.split(".").at(-1) === shapeKey);
+    const affected = shapes.filter((e) => changes.some((c) => c.key.startsWith(e.key.slice(0, -shapeKey.length))));
+    return new Map(affected.map((e) => [e.key, decode(e.value) ?? ""]));
+  };
+  const [was, is] = await Promise.all([shapesOf(then), shapesOf(current)]);
+  const changed = enclosing.find((key) => was.get(key) !== is.get(key));
+  if ([...was.values()].some((text) => text.includes('"incomplete":{'))) return "At that moment, an import had written only a part of a nested file.";
+  if (changed) return `The console does not roll back the types and names in ${changed}, which have changed since.`;
+  return is.size > 0 && batchesOf(changes).length > 1 ? "Hosts may get a part of a nested file between the transactions." : "";
 }

@@ -28,6 +28,7 @@ export interface Entry {
   lease: string; // the lease that the key is attached to, or ""
   session: string; // the session that owns an ephemeral key, or ""
   claim: string; // the Cleat-Lock header of a lock without a lease, or ""
+  transaction: number; // the first revision of its transaction; 0 for a single write
 }
 
 export function now(): Session {
@@ -221,6 +222,12 @@ function lifetimeOf(h: MsgHdrs | undefined): Pick<Entry, "ttl" | "expiry" | "lea
   return { ttl: value("Nats-TTL"), expiry: value("Nats-Marker-Reason") === "MaxAge", lease: value(leaseHeader), session: value("Cleat-Session"), claim: value("Cleat-Lock") };
 }
 
+function transactionOf(revision: number, h: MsgHdrs | undefined): number {
+  const position = h?.get("Nats-Batch-Id") ? Number(h.get("Nats-Batch-Sequence")) : 0;
+  const alone = position === 1 && !!h?.get("Nats-Batch-Commit");
+  return position > 0 && position <= revision && !alone ? revision - position + 1 : 0;
+}
+
 export interface Writer {
   account: string;
   user: string;
@@ -284,7 +291,7 @@ async function publish(b: Bucket, key: string, value: Uint8Array, revision: numb
 function stored(b: Bucket, m: StoredMsg): Entry {
   return {
     key: m.subject.slice(b.prefix.length), revision: m.seq, operation: operationOf(m.header), created: m.time,
-    size: m.data.length, value: m.data, ...lifetimeOf(m.header), ...attributionOf(b, m.header),
+    size: m.data.length, value: m.data, transaction: transactionOf(m.seq, m.header), ...lifetimeOf(m.header), ...attributionOf(b, m.header),
   };
 }
 
@@ -527,6 +534,7 @@ export class Watch {
       created: new Date(Number(t[at + 2]) / 1e6),
       size: Number(m.headers?.get("Nats-Msg-Size") || m.data.length),
       value: m.data,
+      transaction: transactionOf(revision, m.headers),
       ...lifetimeOf(m.headers),
       ...attributionOf(this.b, m.headers),
     });

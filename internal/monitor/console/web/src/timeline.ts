@@ -71,3 +71,12 @@ export class Feed {
     return watch.start();
   }
 }
+
+/** stepOf returns the indexes of the newest and the oldest change that were made together with one of a feed. */
+export function stepOf(changes: Entry[], index: number): [newest: number, oldest: number] {
+  const transaction = changes[index]?.transaction;
+  let [newest, oldest] = [index, index];
+  while (transaction && changes[newest - 1]?.transaction === transaction) newest--;
+  while (transaction && changes[oldest + 1]?.transaction === transaction) oldest++;
+  return [newest, oldest];
+}

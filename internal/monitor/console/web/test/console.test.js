@@ -601,6 +601,19 @@ step("the timeline names writers, shows any moment, and rolls back after a previ
   await row(other, "stray").waitFor({ state: "detached" });
   assert.match(await change(262).innerText(), /delete\s+stray[^]*ada@APP/);
 
+  // The rollback was one transaction, so the timeline has no moment inside it.
+  assert.equal(await changes.filter({ hasText: "transaction from #260" }).count(), 3);
+  await change(260).click();
+  await see(page, "config at revision 262");
+  await page.locator(".detail .removed", { hasText: "wrong" }).waitFor();
+  await button(page, "Before this transaction").click();
+  await see(page, "keys at revision 259");
+  await show("260");
+  await see(page, "Use revision 259 (before it) or 262 (after it)");
+  assert.equal(await button(page, "Roll back to here…").count(), 0);
+  await show("260", "db.host");
+  await button(page, "Roll back to here…").waitFor();
+
   await show("2d ago");
   await see(page, "outside the retention window; the oldest available moment is");
   await show("yesterday");
@@ -643,7 +656,7 @@ step("retention and audit are turned on in the settings, and the history then re
   await button(page, "Restore").click();
   await page.getByRole("dialog").getByRole("button", { name: "Restore" }).click();
   await row(page, "host").getByText("good").waitFor();
-  await see(page, /B retained, \d+ \w+ back/);
+  await see(page, /undo covers the last \d+ \w+ \(.*B of old values\)/);
   await button(page, "Settings").click();
   assert.equal(await page.getByLabel("Compact after").inputValue(), "2h");
 
@@ -653,7 +666,7 @@ step("retention and audit are turned on in the settings, and the history then re
   await button(page, "Discard and save").click();
   await page.getByRole("dialog").waitFor({ state: "detached" });
   await button(page, "Timeline").click();
-  await page.getByRole("listitem").filter({ hasText: /max_age: 0s → 1h.*ada@APP/ }).getByRole("button").click();
+  await page.getByRole("listitem").filter({ hasText: /TTL: 0s → 1h.*ada@APP/ }).getByRole("button").click();
   await page.getByRole("listbox", { name: "Keys at this moment" }).getByText("good").waitFor();
   await page.context().close();
 });
@@ -717,6 +730,15 @@ step("locks, leases and sessions are listed and can be ended, and an edit keeps 
   await button(page, "End").click();
   await see(page, "1 key deleted");
   await session.waitFor({ state: "detached" });
+  await see(page, "2 leases without keys");
+  await page.getByRole("table", { name: "Locks" }).getByRole("link", { name: "report" }).click();
+  await see(page, /lock, held with token \d+; 1 waiter/);
+
+  // The end of a long key stays visible.
+  const long = "prom.scrape_configs.0.static_configs.0.labels.environment.zone";
+  await saveNew(page, long, "a");
+  const [cell, text] = await Promise.all([".key", ".key bdi"].map((part) => row(page, long).locator(part).boundingBox()));
+  assert.ok(text.width > cell.width && text.x + text.width <= cell.x + cell.width + 1);
 });
 
 step("a bucket is deleted by who writes its name", async () => {

@@ -8,6 +8,7 @@ import { session } from "../session";
 import { type Bucket, keyCount, mayWrite, openBucket } from "../store";
 import { glance } from "../text";
 import { Tree, type TreeRow } from "../tree";
+import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
 import { Retained } from "../parts/retained";
 import { Ago, Empty, Loading, Problem, useKeys, useLoad } from "../parts/ui";
@@ -197,7 +198,7 @@ function Row({ name, list }: { name: string; list: KeyList }) {
   const gone = entry && entry.operation !== "PUT";
   return (
     <>
-      <span class={gone ? "key gone" : "key"} title={name}>{name}</span>
+      <KeyName name={name} gone={gone} />
       <span class="glance">{gone ? "deleted" : glance(entry)}</span>
       <span class={list.isFresh(name) ? "when fresh" : "when"} key={entry?.revision}>{entry && <Ago at={entry.created} />}</span>
     </>

@@ -4,7 +4,7 @@ import { type Change, live, same } from "../changes";
 import { copy, save } from "../file";
 import { duration, exact, parseDuration, plural, size, span } from "../format";
 import { historyMax, historyOf } from "../past";
-import { href, unsaved } from "../route";
+import { unsaved } from "../route";
 import { tell } from "../session";
 import { type Bucket, Conflict, type Entry, get, mayWrite, settingsOf, validKey, Watch, write } from "../store";
 import { check, decode, encode, indent, type Kind, kindOf, kindOfText, nameOfKind } from "../text";
@@ -12,6 +12,7 @@ import type { Editor } from "../parts/code";
 import { Difference, Value } from "../parts/text";
 import { Ago, Empty, Field, focused, Problem, Since, useAction, useKeys, useLoad } from "../parts/ui";
 import { Changes } from "./changes";
+import { Ownership } from "./leases";
 import { Move } from "./transfer";
 
 /** useEntry follows a key: undefined until something is known, null if there never was one. */
@@ -87,9 +88,7 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
                 <span>{size(there.size)}</span>
                 <span>{nameOfKind[kindOf(there.value)]}</span>
                 {there.ttl && <Expiry entry={there} />}
-                {!bucket.mirror && (there.lease || there.session) && (
-                  <a href={href({ view: "leases", bucket: bucket.name })}>{there.lease ? `on lease ${there.lease}` : "ephemeral"}</a>
-                )}
+                {!bucket.mirror && (there.lease || there.session || there.claim) && <Ownership bucket={bucket} entry={there} />}
               </p>
               <Value value={there.value} />
             </>

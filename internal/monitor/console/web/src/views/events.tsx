@@ -4,6 +4,12 @@ import { Problem, useLoad } from "../parts/ui";
 import { type Bucket, describeWriter, now, type Writer } from "../store";
 import { useTick } from "./buckets";
 
+interface SettingChange {
+  name: string;
+  from: string;
+  to: string;
+}
+
 interface BucketEvent {
   operation: "STREAM PURGE" | "EDIT";
   time: string;
@@ -11,7 +17,7 @@ interface BucketEvent {
   writer?: Writer;
   filter?: string;
   partial?: boolean;
-  changes?: { name: string; from: string; to: string }[];
+  changes?: SettingChange[];
 }
 
 const unknownField = 10025; // the error of a server that records no events
@@ -33,8 +39,21 @@ function before(time: string): string {
 
 const keysOf = (e: BucketEvent) => e.filter?.split(".").slice(2).join(".") || ">";
 
+/** settingNames has the names of the settings form for the fields of a stream's configuration. */
+const settingNames = new Map([
+  ["max_msgs_per_subject", "history"], ["max_age", "TTL"], ["max_bytes", "max size"], ["max_msg_size", "max value size"],
+  ["num_replicas", "replicas"], ["subject_delete_marker_ttl", "marker TTL"], ["allow_msg_ttl", "per-key TTLs"], ["allow_atomic", "transactions"],
+  ["cleat.retain", "retention window"], ["cleat.retain_bytes", "max size of the retention window"], ["cleat.audit", "audit"],
+  ["cleat.compact_after", "compact after"],
+]);
+
+function describeChange(c: SettingChange): string {
+  const name = settingNames.get(c.name) ?? c.name;
+  return c.from === c.to ? `${name} changed` : `${name}: ${c.from} → ${c.to}`;
+}
+
 function summary(e: BucketEvent): string {
-  if (e.operation === "EDIT") return (e.changes ?? []).map((c) => (c.from === c.to ? `${c.name} changed` : `${c.name}: ${c.from} → ${c.to}`)).join(", ");
+  if (e.operation === "EDIT") return (e.changes ?? []).map(describeChange).join(", ");
   return (e.partial ? "some revisions of " : "") + (keysOf(e) === ">" ? "all keys" : keysOf(e));
 }
 

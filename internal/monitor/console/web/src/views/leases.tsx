@@ -1,10 +1,10 @@
 // Who holds the locks, leases and sessions of a bucket, and a way to end them.
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { count, plural, span } from "../format";
-import { Attached, type Lease, listLeases, type Lock, mayRevoke, revoke } from "../leases";
+import { Attached, type Lease, listLeases, type Lock, lockOf, mayRevoke, revoke } from "../leases";
 import { href } from "../route";
 import { tell } from "../session";
-import { type Bucket, describeWriter, mayWrite, openBucket, remove } from "../store";
+import { type Bucket, describeWriter, type Entry, mayWrite, openBucket, remove } from "../store";
 import { glance } from "../text";
 import { Ago, Dialog, Empty, Loading, Problem, useAction, useLoad } from "../parts/ui";
 import { useTick } from "./buckets";
@@ -42,7 +42,11 @@ function Holders({ bucket }: { bucket: Bucket }) {
   const leases = useLoad(() => listLeases(bucket), [tick, ending]);
   // In an audited bucket, a key names its writer even if that client is gone.
   const ownerOf = (l: Lease) => (l.owner ? describeWriter(l.owner) : attached.entries.get(keysOf.get(l.id)?.[0] ?? "")?.writer ?? "");
-  const shown = leases.value?.filter((l) => l.id.includes(filter) || ownerOf(l).includes(filter) || keysOf.get(l.id)?.some((key) => key.includes(filter)));
+  const matching = leases.value?.filter((l) => l.id.includes(filter) || ownerOf(l).includes(filter) || keysOf.get(l.id)?.some((key) => key.includes(filter)));
+  // Every waiter of a lock has a lease without keys, and the server does not say which.
+  const [showKeyless, setShowKeyless] = useState(false);
+  const shown = matching?.filter((l) => l.keys > 0 || l.session || showKeyless || filter);
+  const keyless = (matching?.length ?? 0) - (shown?.length ?? 0);
   const link = (key: string) => <a class="key" href={href({ view: "bucket", bucket: bucket.name, key })}>{key}</a>;
 
   const release = ({ entry }: Lock) => setEnding({
@@ -52,7 +56,9 @@ function Holders({ bucket }: { bucket: Bucket }) {
   });
   const end = (l: Lease) => setEnding({
     verb: "End", what: l.session ? l.id : `lease ${l.id}`,
-    effect: `This deletes its ${plural(l.keys, "key")}.` + (l.session ? " Its client is disconnected, and may write them again." : ""),
+    effect: l.keys === 0 && !l.session
+      ? "It has no keys. If it belongs to the waiter of a lock, that waiter loses its place."
+      : `This deletes its ${plural(l.keys, "key")}.` + (l.session ? " Its client is disconnected, and may write them again." : ""),
     run: () => revoke(bucket, l.id).then((deleted) => `Ended; ${plural(deleted, "key")} deleted.`),
   });
 
@@ -82,7 +88,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
                     {l.waiters.join(", ")}
                     {l.unnamed !== 0 && <small>{l.unnamed === null ? "the server's queue is unknown" : `and ${count(l.unnamed)} more`}</small>}
                   </td>
-                  <td>{mayWrite(bucket, l.entry.key) && <button type="button" class="plain" onClick={() => release(l)}>Release…</button>}</td>
+                  <td>{mayWrite(bucket, l.entry.key) && <button type="button" class="danger small" onClick={() => release(l)}>Release…</button>}</td>
                 </tr>
               ))}
             </tbody>
@@ -91,7 +97,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
         <Omitted total={lockKeys.length} />
         <h3>Leases and sessions</h3>
         <Problem error={leases.error} />
-        {shown?.length === 0 && <p class="quiet">None.</p>}
+        {matching?.length === 0 && <p class="quiet">None.</p>}
         {!!shown?.length && (
           <table aria-label="Leases and sessions">
             <thead><tr><th>ID</th><th>Owner</th><th class="wide">TTL</th><th>Remaining</th><th>Keys</th><th /></tr></thead>
@@ -101,14 +107,15 @@ function Holders({ bucket }: { bucket: Bucket }) {
                 return (
                   <tr key={l.id}>
                     <td class="key">{l.id}</td>
-                    <td>{ownerOf(l) || <span class="quiet">unknown</span>}</td>
+                    <td>{ownerOf(l) || <span class="quiet">not recorded</span>}</td>
                     <td class="wide">{span(l.ttl)}</td>
                     <td>{count(Math.ceil(l.remaining / 1e9))} s</td>
                     <td>
                       {keys.map((key) => <div key={key}>{link(key)}</div>)}
-                      {(keys.length === 0 || l.keys > keys.length) && <small>{plural(l.keys, "key")} in all</small>}
+                      {l.keys === 0 && <span class="quiet">none</span>}
+                      {l.keys > keys.length && <small>{plural(l.keys, "key")} in all</small>}
                     </td>
-                    <td>{mayRevoke(bucket, l.id) && <button type="button" class="plain" onClick={() => end(l)}>End…</button>}</td>
+                    <td>{mayRevoke(bucket, l.id) && <button type="button" class="danger small" onClick={() => end(l)}>End…</button>}</td>
                   </tr>
                 );
               })}
@@ -116,10 +123,25 @@ function Holders({ bucket }: { bucket: Bucket }) {
           </table>
         )}
         <Omitted total={shown?.length ?? 0} />
+        {keyless > 0 && (
+          <p class="quiet">
+            {plural(keyless, "lease")} without keys. Each waiter of a lock has one.{" "}
+            <button type="button" class="small" onClick={() => setShowKeyless(true)}>Show</button>
+          </p>
+        )}
       </div>
       {ending && <Confirm ending={ending} onClose={() => setEnding(null)} />}
     </main>
   );
+}
+
+/** Ownership says whether a key is a lock, is leased or is ephemeral. */
+export function Ownership({ bucket, entry }: { bucket: Bucket; entry: Entry }) {
+  const { value: lock } = useLoad(() => lockOf(bucket, entry), [useTick(2_000)]);
+  let text = entry.lease ? `deleted when lease ${entry.lease} ends` : "ephemeral";
+  if (lock) text = `lock, held with token ${lock.token}; ${plural(lock.waiting, "waiter")}`;
+  else if (entry.claim) text = "lock";
+  return <a href={href({ view: "leases", bucket: bucket.name })}>{text}</a>;
 }
 
 function Omitted({ total }: { total: number }) {

@@ -50,6 +50,11 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () =
           {skipped.length > skippedShownMax && ` and ${count(skipped.length - skippedShownMax)} more`}
         </p>
       )}
+      {plan.shapeRisk && (
+        <p class="problem">
+          {plan.shapeRisk} This command keeps nested files whole: <code>cleat kv rollback {p.bucket.name} '{p.pattern}' --to {p.at.time ?? p.at.revision}</code>
+        </p>
+      )}
       {skipped.some((s) => s.reason === "purged") && <BackupHint bucket={p.bucket} pattern={p.pattern} moment={String(p.at.time ?? p.at.revision)} />}
       {skipped.some((s) => s.reason === "expired") && p.bucket.info.config.max_age > 0 && (
         <p class="quiet">If the bucket's TTL is a mistake, change it in the bucket's settings first.</p>

@@ -1,11 +1,12 @@
 // A bucket's changes on one side, and the bucket as it was at a moment on the other.
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { count, exact, plural, size } from "../format";
-import { checkPattern, hasLargeValues, parseMoment, type PastEntry, readAt, retentionOf, type State } from "../past";
+import { checkPattern, hasLargeValues, parseMoment, type PastEntry, readAt, retentionOf, splitBy, type State } from "../past";
 import { go, href } from "../route";
 import { type Bucket, type Entry, mayWrite, openBucket } from "../store";
-import { Feed } from "../timeline";
+import { Feed, stepOf } from "../timeline";
 import { glance } from "../text";
+import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
 import { Retained } from "../parts/retained";
 import { Difference, Value } from "../parts/text";
@@ -60,7 +61,15 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
   };
   const changes = feed.changes.value;
   const oldest = feed.oldest.value;
-  const selected = changes?.findIndex((e) => String(e.revision) === at) ?? -1;
+  // Choosing any change of a transaction shows the moment after all of it.
+  const [chosen, setChosen] = useState({ revision: 0, at: "" });
+  const open = (i: number) => {
+    if (!changes?.[i]) return;
+    const end = String(changes[stepOf(changes, i)[0]]!.revision);
+    setChosen({ revision: changes[i].revision, at: end });
+    show(end);
+  };
+  const selected = changes?.findIndex((e) => e.revision === (chosen.at === at ? chosen.revision : Number(at))) ?? -1;
   return (
     <main class={"bucket timeline" + (at === null ? "" : " beside")}>
       <section class="keys">
@@ -90,7 +99,7 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
         ) : changes.length === 0 ? (
           <Empty title="No changes in the retention window" />
         ) : (
-          <Changes changes={changes} values={!hasLargeValues(bucket)} selected={selected} onOpen={(e) => show(String(e.revision))} />
+          <Changes changes={changes} values={!hasLargeValues(bucket)} selected={selected} onOpen={open} />
         )}
         <p class="foot" role="status">
           {changes && plural(changes.length, "change") + (feed.more.value ? " loaded" : "")}
@@ -114,22 +123,24 @@ function Operation({ of }: { of: Entry }) {
   return <span class={`mark ${style}`}>{word}</span>;
 }
 
-function Changes(p: { changes: Entry[]; values: boolean; selected: number; onOpen: (e: Entry) => void }) {
-  const open = (i: number) => p.changes[i] && p.onOpen(p.changes[i]);
+function Changes(p: { changes: Entry[]; values: boolean; selected: number; onOpen: (index: number) => void }) {
   return (
-    <List length={p.changes.length} row={52} label="Changes" selected={p.selected} onSelect={open} onOpen={open}>
+    <List length={p.changes.length} row={52} label="Changes" selected={p.selected} onSelect={p.onOpen} onOpen={p.onOpen}>
       {(i) => {
         const e = p.changes[i]!;
+        const [newest, oldest] = stepOf(p.changes, i);
         return (
           <div class="change">
+            {e.transaction > 0 && <span class={"bracket" + (i === newest ? " top" : "") + (i === oldest ? " bottom" : "")} />}
             <Operation of={e} />
-            <span class="key" title={e.key}>{e.key}</span>
+            <KeyName name={e.key} />
             <span class="glance">{p.values ? glance(e) : e.operation === "PUT" && size(e.size)}</span>
             <span class="when">#{e.revision}</span>
             <small>
               <time dateTime={e.created.toISOString()}>{exact(e.created)}</time>
               {e.writer && <span class="writer">{e.writer}</span>}
               {e.message && <q>{e.message}</q>}
+              {e.transaction > 0 && <span>transaction from #{e.transaction}</span>}
             </small>
           </div>
         );
@@ -142,21 +153,31 @@ function MomentPanel(p: { bucket: Bucket; pattern: string; text: string; change:
   const { value: state, error } = useLoad(async () => readAt(p.bucket, p.pattern, parseMoment(p.text)), []);
   const [rolling, setRolling] = useState(false);
   const name = state?.at.time ? exact(new Date(state.at.time)) : /^\d+$/.test(p.text) ? `revision ${p.text}` : p.text;
-  const revision = state?.at.revision ?? 0;
+  const transaction = state?.transaction && state.transaction.from < state.transaction.to ? state.transaction : null;
+  const previous = (transaction?.from ?? state?.at.revision ?? 0) - 1;
+  const split = state && splitBy(state);
+  const jump = (revision: number, label: string) => <button type="button" onClick={() => p.onShow(String(revision))}>{label}</button>;
   return (
     <>
       <div class="head">
         <h2>{p.bucket.name} at {name}</h2>
         <div class="actions">
-          {state && revision > state.oldest.revision && <button type="button" onClick={() => p.onShow(String(revision - 1))}>Previous revision</button>}
-          {state && mayWrite(p.bucket) && <button type="button" class="main" onClick={() => setRolling(true)}>Roll back to here…</button>}
+          {state && previous >= state.oldest.revision && jump(previous, transaction ? "Before this transaction" : "Previous revision")}
+          {split && jump(split.to, "After this transaction")}
+          {state && !split && mayWrite(p.bucket) && <button type="button" class="main" onClick={() => setRolling(true)}>Roll back to here…</button>}
           <button type="button" class="plain" aria-label="Close" onClick={() => p.onShow(null)}>✕</button>
         </div>
       </div>
       <Problem error={error} />
       {String(error).includes("outside the retention window") && <BackupHint bucket={p.bucket} pattern={p.pattern} moment={parseMoment(p.text).time ?? p.text} />}
       {!state && !error && <Loading text="Reading the past…" />}
-      {state && p.change && <ChangeDetail bucket={p.bucket} change={p.change} />}
+      {split && (
+        <p class="problem" role="alert">
+          This moment is inside a transaction, so no reader saw these values together. Use revision {previous} (before it) or {split.to} (after it).
+        </p>
+      )}
+      {transaction && !split && <p class="quiet">Revisions {transaction.from} to {transaction.to} are one transaction.</p>}
+      {state && p.change && <ChangeDetail key={p.change.revision} bucket={p.bucket} change={p.change} />}
       {state && <Keys state={state} />}
       {state && rolling && <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={state.at} name={name} onClose={() => setRolling(false)} />}
     </>
@@ -200,7 +221,7 @@ function Keys({ state }: { state: State }) {
       <List length={keys.length} row={34} label="Keys at this moment" selected={selected} onSelect={setSelected} onOpen={setSelected}>
         {(i) => (
           <>
-            <span class="key" title={keys[i]!.key}>{keys[i]!.key}</span>
+            <KeyName name={keys[i]!.key} />
             <span class="glance">{note(keys[i]!)}</span>
             <span class="when">#{keys[i]!.revision}</span>
           </>

@@ -1,0 +1,15 @@
+// A key on one line. If it does not fit, its middle is left out, because related keys differ mostly at their ends.
+
+/** headLength is the number of leading characters that stay visible. */
+const headLength = 6;
+
+export function KeyName({ name, gone }: { name: string; gone?: boolean }) {
+  const characters = [...name];
+  const head = characters.slice(0, headLength).join("");
+  return (
+    <span class={gone ? "key gone" : "key"} title={name}>
+      {head}
+      {head !== name && <span class="tail" style={{ maxWidth: `calc(100% - ${headLength}ch - 1px)` }}><bdi dir="ltr">{name.slice(head.length)}</bdi></span>}
+    </span>
+  );
+}
