@@ -114,8 +114,9 @@ type StreamDetail struct {
 	Digest         *ReplicaDigest          `json:"digest,omitempty"`
 	Leading        bool                    `json:"leading,omitempty"` // this server leads it; only with JszQuery.Lost
 
-	Window    *api.WindowInfo       `json:"retention_window,omitempty"`
-	keyCounts func() *api.KeyCounts // see Stream
+	Window     *api.WindowInfo       `json:"retention_window,omitempty"`
+	keyCounts  func() *api.KeyCounts // see Stream
+	lockCounts func() api.LockCounts
 }
 
 // ConsumerDetail is one consumer, its configuration only if asked for.
@@ -312,7 +313,7 @@ func streamDetail(s Stream, q JszQuery) StreamDetail {
 	d := StreamDetail{
 		Name: s.Info.Config.Name, Created: s.Info.Created, Cluster: s.Info.Cluster,
 		State: s.Info.State, Mirror: s.Info.Mirror, Sources: s.Info.Sources, Leading: q.Lost && s.Leader,
-		Window: s.Info.Window, keyCounts: s.KeyCounts,
+		Window: s.Info.Window, keyCounts: s.KeyCounts, lockCounts: s.LockCounts,
 	}
 	if q.Config {
 		c := s.Info.Config

@@ -320,6 +320,7 @@ func (m collector) collectStream(out emit, account string, base []string, s *Str
 		out("kv_bucket_bytes", "Bytes in the bucket", float64(s.State.Bytes), bucketLabels, values)
 		out("kv_bucket_watchers", "Watchers of the bucket that this server delivers to", watchers(s.Consumers), bucketLabels, values)
 		collectBucketAge(out, s, values)
+		collectBucketLocks(out, s, values)
 	}
 }
 

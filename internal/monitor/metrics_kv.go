@@ -84,6 +84,18 @@ func collectBucketAge(out emit, s *StreamDetail, labels []string) {
 	gauge("kv_bucket_retention_reach_seconds", "How far back the bucket can be read", w.Reach.Seconds())
 }
 
+// collectBucketLocks emits replicated figures, so every replica reports the same.
+func collectBucketLocks(out emit, s *StreamDetail, labels []string) {
+	if s.lockCounts == nil {
+		return
+	}
+	n := s.lockCounts()
+	out("kv_bucket_locks_held", "Locks of the bucket that have a holder", float64(n.Held), bucketLabels, labels)
+	out("kv_bucket_lock_waiters", "Contenders that wait for the bucket's locks", float64(n.Waiters), bucketLabels, labels)
+	out("kv_bucket_lock_holders_expired_total", "Holders that expired without a release, since cluster format 14",
+		float64(n.Expired), bucketLabels, labels)
+}
+
 // watchers counts the consumers that follow keys for a client: those that nobody acknowledges to and
 // that end with their client. Their state is in no log. One whose client is gone stays for a while, in case it comes back.
 func watchers(all []ConsumerDetail) float64 {

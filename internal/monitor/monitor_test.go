@@ -109,6 +109,8 @@ func (*sample) Groups(account string) map[string]RaftzGroup {
 func (*sample) Streams() []Stream {
 	cluster := &api.ClusterInfo{Name: "C", Leader: "n1"}
 	return []Stream{{
+		LockCounts: func() api.LockCounts { return api.LockCounts{Held: 2, Waiters: 3, Expired: 5} },
+
 		Account: "A", Leader: true, RaftGroup: "g1", NumConsumers: 1,
 		Info: api.StreamInfo{
 			Config: api.StreamConfig{Name: "KV_b", MaxMsgs: -1}, Created: started, Cluster: cluster,
@@ -465,6 +467,9 @@ func TestMetrics(t *testing.T) {
 		`jetstream_server_total_streams{cluster="C",domain="",is_meta_leader="true",meta_leader="n1",server_id="NID",server_name="n1"} 1`,
 		`jetstream_stream_last_seq{account="A",account_id="A",cluster="C",domain="",is_meta_leader="true",is_stream_leader="true",meta_leader="n1",server_id="NID",server_name="n1",stream_leader="n1",stream_name="KV_b",stream_raft_group="g1"} 9`,
 		`kv_bucket_keys{account="A",bucket="b",server_id="NID"} 4`,
+		`kv_bucket_locks_held{account="A",bucket="b",server_id="NID"} 2`,
+		`kv_bucket_lock_waiters{account="A",bucket="b",server_id="NID"} 3`,
+		`kv_bucket_lock_holders_expired_total{account="A",bucket="b",server_id="NID"} 5`,
 		`kv_bucket_watchers{account="A",bucket="b",server_id="NID"} 1`, `kv_watchers{server_id="NID"} 1`,
 		"# TYPE kv_ops_total counter", `kv_ops_total{op="put",result="ok",server_id="NID"} 4`, `kv_ops_total{op="put",result="conflict",server_id="NID"} 1`,
 		`kv_op_seconds_bucket{op="put",server_id="NID",le="0.001"} 3`, `kv_op_seconds_bucket{op="put",server_id="NID",le="+Inf"} 5`,

@@ -175,6 +175,9 @@ type Stream struct {
 	Digest func() ReplicaDigest
 	// KeyCounts is called only for the metrics, because the first call starts to count a bucket's keys.
 	KeyCounts func() *api.KeyCounts
+
+	// LockCounts is called only for the metrics, because it visits every lock.
+	LockCounts func() api.LockCounts
 }
 
 // LostStream is a stream that nobody can serve, and where its replicas are.

@@ -170,6 +170,7 @@ func (f streamStats) Streams() []monitor.Stream {
 			NumFollowed: f.streams.NumFollowed(s), Followed: func() []api.ConsumerInfo { return f.streams.Followed(s) },
 			Account: s.Account(), Info: info, Leader: s.IsLeader(), RaftGroup: info.Cluster.RaftGroup,
 			KeyCounts:    s.KeyCounts,
+			LockCounts:   m.Locks().Counts,
 			NumConsumers: info.State.Consumers,
 			Consumers:    func() []api.ConsumerInfo { return f.streams.Consumers(s) },
 			Digest:       func() monitor.ReplicaDigest { return replicaDigest(s.Digest()) },
