@@ -6,10 +6,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,11 +25,8 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// On an overloaded host, these slow the process until its contenders miss their turns for the shared lock.
-var otherLocks = flag.Int("other-locks", 25, "how many more locks share the connection of cleatkv in TestLocks")
-
 // openFrom opens a bucket on a connection that starts at one server and learns of the others.
-func openFrom(t *testing.T, s *process.Server, bucket string, options ...cleatkv.OpenOption) *cleatkv.Bucket {
+func openFrom(t *testing.T, s *process.Server, bucket string) *cleatkv.Bucket {
 	nc, err := nats.Connect(s.URL(), cleatkv.Failover())
 	must(t, err)
 	t.Cleanup(func() {
@@ -41,61 +36,9 @@ func openFrom(t *testing.T, s *process.Server, bucket string, options ...cleatkv
 	})
 	js, err := jetstream.New(nc)
 	must(t, err)
-	b, err := cleatkv.Open(t.Context(), js, bucket, options...)
+	b, err := cleatkv.Open(t.Context(), js, bucket)
 	must(t, err)
 	return b
-}
-
-// contendInProcess adds contenders to TestLocks that share one connection: some for the lock of the commands, with the
-// options of the manual's examples, and two for each of many other locks.
-func contendInProcess(ctx context.Context, t *testing.T, group *sync.WaitGroup, servers []*process.Server, journal string) {
-	b := openFrom(t, servers[0], "locks", cleatkv.SwitchServers())
-	file, err := os.OpenFile(journal, os.O_WRONLY|os.O_APPEND, 0)
-	must(t, err)
-	var shared, others atomic.Int64
-	t.Cleanup(func() {
-		file.Close()
-		if t.Logf("cleatkv held the shared lock %d times, and the others %d times", shared.Load(), others.Load()); shared.Load() == 0 {
-			t.Fail()
-		}
-	})
-	contend := func(key string, work func(*cleatkv.Lock), options ...cleatkv.HoldOption) {
-		group.Go(func() {
-			for ctx.Err() == nil {
-				if lock, err := b.Lock(ctx, key, options...); err == nil {
-					work(lock)
-					_ = lock.Unlock() // A fault may have taken the lock.
-				} else if ctx.Err() == nil {
-					t.Errorf("a contender gave up: %v", err)
-					return
-				}
-			}
-		})
-	}
-	for id := -effort.Pick(1, 3); id < 0; id++ { // In the journal, it stands for a process id.
-		contend("lock", func(lock *cleatkv.Lock) {
-			shared.Add(1)
-			write := func(tx *cleatkv.Tx) error { tx.Put("data", fmt.Append(nil, lock.Token())); return nil }
-			for i := 0; i < 3 && loop.Sleep(lock.Context(), 200*time.Millisecond); i++ {
-				fmt.Fprintln(file, lock.Token(), "work", id, "cleatkv")
-				if b.Update(lock.Context(), write, lock.Fence()) == nil {
-					fmt.Fprintln(file, lock.Token(), 0, id, "cleatkv")
-				}
-			}
-		})
-	}
-	for i := range effort.Pick(3, *otherLocks) {
-		var holder atomic.Pointer[cleatkv.Lock]
-		for range 2 {
-			contend(fmt.Sprint("other", i), func(lock *cleatkv.Lock) {
-				if last := holder.Swap(lock); last != nil && (last.Context().Err() == nil || last.Token() >= lock.Token()) {
-					t.Errorf("token %d followed token %d, whose context ended with %v", lock.Token(), last.Token(), last.Context().Err())
-				}
-				others.Add(1)
-				loop.Sleep(lock.Context(), rand.N(2*lockTTL))
-			}, cleatkv.TTL(lockTTL))
-		}
-	}
 }
 
 // teller is a client of TestTransfers.
@@ -175,7 +118,7 @@ func TestTransfers(t *testing.T) {
 				return
 			}
 			for i, s := range servers {
-				signal := func(sig syscall.Signal) func() { return func() { signalAll([]int{s.Pid()}, sig) } }
+				signal := func(sig syscall.Signal) func() { return func() { must(t, s.Signal(sig)) } }
 				for name, fault := range map[string][2]func(){
 					"killed":  {s.Kill, func() { must(t, s.Start()) }},
 					"frozen":  {signal(syscall.SIGSTOP), signal(syscall.SIGCONT)},

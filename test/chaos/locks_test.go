@@ -3,8 +3,8 @@
 package chaos
 
 import (
-	"bytes"
 	"context"
+	"encoding/json"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -19,95 +19,44 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/internal/sys/loop"
+	"github.com/cleatkv/cleat/cleatkv"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/lockledger"
 	"github.com/cleatkv/cleat/test/process"
 	"github.com/cleatkv/cleat/test/wait"
 )
 
 var (
 	contendFor   = flag.Duration("contend", 5*time.Minute, "how long the contenders of TestLocks run")
-	released     = flag.String("released", "", "an earlier release that runs half of the contenders of TestLocks; holders are then not paused")
+	released     = flag.String("released", "", "an earlier release whose cleat lock also contends in TestLocks")
 	upgradeLocks = flag.Bool("upgrade-locks", false, "TestLocks starts with servers of -released, and upgrades them one by one")
+
+	// On an overloaded host, these slow the process until its contenders miss their turns for the shared lock.
+	otherLocks = flag.Int("other-locks", 25, "how many more locks share the connection of cleatkv in TestLocks")
 )
 
 const (
-	lockTTL = 3 * time.Second
-
-	// criticalSection appends "TOKEN EVENT PID KIND" lines to a shared file, whose order is therefore the true one. PID is that
-	// of cleat lock. The other event is the exit code of a fenced write.
-	criticalSection = `for i in 1 2 3; do
-		echo "$CLEAT_FENCING_TOKEN work $HOLDER $KIND" >>"$JOURNAL"
-		printf 'check lock %s\nput data %s\n' $CLEAT_FENCING_TOKEN $CLEAT_FENCING_TOKEN | "$CLEAT" kv txn locks >/dev/null 2>&1
-		echo "$CLEAT_FENCING_TOKEN $? $HOLDER $KIND" >>"$JOURNAL"
-		sleep 0.2
-	done`
+	lockTTL  = 4 * time.Second
+	lockUser = "worker"
 )
 
-type journalLine struct {
-	token uint64
-	event string
-	pid   int
-	kind  string
-}
-
-func readJournal(t *testing.T, path string) (lines []journalLine) {
-	text, err := os.ReadFile(path)
-	must(t, err)
-	for line := range strings.Lines(string(text)) {
-		var l journalLine
-		if _, err := fmt.Sscanln(line, &l.token, &l.event, &l.pid, &l.kind); err == nil && strings.HasSuffix(line, "\n") {
-			lines = append(lines, l)
-		}
-	}
-	return lines
-}
-
-// family returns a process and its descendants.
-func family(pid int) []int {
-	all := []int{pid}
-	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, list := range lists {
-		text, _ := os.ReadFile(list) // The process may have exited.
-		for _, word := range strings.Fields(string(text)) {
-			if child, err := strconv.Atoi(word); err == nil {
-				all = append(all, family(child)...)
-			}
-		}
-	}
-	return all
-}
-
-func signalAll(pids []int, sig syscall.Signal) {
-	for _, pid := range pids {
-		_ = syscall.Kill(pid, sig) // The process may have exited.
-	}
-}
-
-// contest is a cluster with several kinds of contender for one lock.
+// contest is a cluster from cleat init with the bucket "locks", and a ledger whose contenders have only a grant for it.
 type contest struct {
 	*process.Cluster
-	t          *testing.T
-	journal    string
-	kinds      []string
-	contenders sync.WaitGroup
-	running    sync.Map // process ids of the contenders
+	*lockledger.Ledger
+	t *testing.T
 }
 
-// TestLocks has cleat lock, package cleatkv and the manual's JavaScript contend while holders are killed and paused, and
-// leaders are killed. Two critical sections may overlap only if the older token is refused, and no kind of contender may
-// starve.
-func TestLocks(t *testing.T) {
-	command, err := process.Command()
-	must(t, err)
-	options := process.Options{Profile: process.Anonymous}
-	if *upgradeLocks {
-		options.Command = []string{*released, "server"}
+func startContest(t *testing.T, options process.Options) *contest {
+	var once sync.Once
+	options.Prepare = func(s *process.Server) {
+		once.Do(func() { addLockUser(t, filepath.Join(filepath.Dir(s.Dir), "prod")) })
 	}
-	c := &contest{Cluster: process.Start(t, options), t: t, journal: filepath.Join(t.TempDir(), "journal"), kinds: []string{"cleatkv"}}
-	must(t, os.WriteFile(c.journal, nil, 0o600))
+	c := &contest{Cluster: process.Start(t, options), t: t}
 	js, err := jetstream.New(c.Servers[0].Connect(t))
 	must(t, err)
 	untilDone(t, "create the bucket", func(ctx context.Context) error {
@@ -115,187 +64,175 @@ func TestLocks(t *testing.T) {
 			MaxMsgsPerSubject: 1 << 20, AllowDirect: true, AllowRollup: true, AllowAtomicPublish: true})
 		return err
 	})
+	c.Ledger = lockledger.New(t, c.Env(lockUser), "locks")
+	return c
+}
 
-	ctx, cancel := context.WithCancel(t.Context())
-	defer c.contenders.Wait()
-	defer cancel()
-	for i := range effort.Pick(1, 8) {
-		// The critical section is a grandchild in its own process group, which the earliest releases cannot stop.
-		kind, exe, job := "command", command[0], []string{"sh", "-c", `timeout 60 sh -c "$0"; :`, criticalSection}
-		if *released != "" && i%2 == 0 {
-			kind, exe, job = "released", *released, []string{"sh", "-c", criticalSection}
+func addLockUser(t *testing.T, generated string) {
+	command, err := process.Command()
+	must(t, err)
+	must(t, os.WriteFile(filepath.Join(generated, "passwords", lockUser), []byte(process.Password), 0o600))
+	_, err = process.Output(exec.Command(command[0], "init", generated, "--add-user", lockUser, "--grant", "read+write:locks"))
+	must(t, err)
+}
+
+// leader returns the index of the bucket's leader.
+func (c *contest) leader() (index int) {
+	js, err := jetstream.New(c.Servers[0].Connect(c.t, cleatkv.Failover()))
+	must(c.t, err)
+	defer js.Conn().Close()
+	wait.True(c.t, "a leader", func() bool {
+		stream, err := js.Stream(c.t.Context(), "KV_locks")
+		if err != nil {
+			return false
 		}
-		c.contend(ctx, kind, append([]string{exe, "lock", "locks", "lock", "--ttl", lockTTL.String(), "--"}, job...)...)
+		index = slices.IndexFunc(c.Servers, func(s *process.Server) bool { return s.Name == stream.CachedInfo().Cluster.Leader })
+		return index >= 0
+	})
+	return index
+}
+
+// contender returns a contender that connects to the given servers.
+func contender(form lockledger.Form, key string, hold time.Duration, servers ...*process.Server) lockledger.Contender {
+	var urls []string
+	for _, s := range servers {
+		if form == lockledger.HTTP {
+			urls = append(urls, "https://"+s.API)
+		} else {
+			urls = append(urls, s.URL())
+		}
 	}
-	contendInProcess(ctx, t, &c.contenders, c.Servers, c.journal)
+	return lockledger.Contender{Form: form, Key: key, TTL: lockTTL, Hold: hold, Servers: strings.Join(urls, ",")}
+}
+
+// TestLocks has every form contend for one lock, while holders and servers are killed and paused. None may starve.
+func TestLocks(t *testing.T) {
+	var options process.Options
 	if *upgradeLocks {
-		for _, s := range c.Servers {
-			c.awaitTurns()
-			s.Command = command
-			must(t, s.Restart())
-			wait.For(t, "the health of "+s.Name, s.Healthy)
+		options.Command = []string{*released, "server"}
+	}
+	c := startContest(t, options)
+	var writers []lockledger.Contender
+	for _, form := range slices.Repeat(lockledger.Forms, effort.Pick(1, 2)) {
+		each := contender(form, "lock", 0, c.Servers...)
+		c.Add(each)
+		if form != lockledger.Elect {
+			writers = append(writers, each)
+		}
+		if form == lockledger.Command && *released != "" {
+			each.Release = *released
+			c.Add(each)
 		}
 	}
-	c.contend(ctx, "JavaScript", "node", manualContender(t)) // It has no fallback, so its turn proves the upgrade.
-	c.awaitTurns()
+	for i := range 2 * effort.Pick(3, *otherLocks) {
+		c.Add(contender(lockledger.Library, fmt.Sprint("other", i/2), rand.N(2*lockTTL), c.Servers...))
+	}
+	if *upgradeLocks {
+		c.upgrade()
+	}
+	c.AwaitTurns()
 	c.killLeader()
-	wait.True(t, "a holder to kill", func() bool { return c.disturbHolder(killHolder) })
+	wait.True(t, "a holder to kill", func() bool { return c.Disturb("lock", lockledger.Kill) })
 	faults := map[string]int{}
 	for end := time.Now().Add(effort.Pick(0, *contendFor)); time.Now().Before(end); time.Sleep(time.Second + rand.N(4*time.Second)) {
-		fault := []string{killHolder, pauseHolder, pauseHost}[rand.N(3)]
-		if *released != "" {
-			fault = killHolder
-		}
-		if rand.N(4) == 0 {
-			c.killLeader()
-			faults["leader killed"]++
-		} else if c.disturbHolder(fault) {
-			faults[fault]++
-		}
+		faults[c.randomFault()]++
 	}
-	c.awaitTurns()
-	cancel()
-	c.contenders.Wait()
 	t.Logf("random faults: %v", faults)
-	judgeJournal(t, readJournal(t, c.journal))
+	c.AwaitTurns()
+	wait.True(t, "a fenced write of each form", func() bool {
+		writes := c.Result().Writes
+		return !slices.ContainsFunc(writers, func(w lockledger.Contender) bool { return writes[w.String()] == 0 })
+	})
+	c.Finish()
 	judgeFencedWrites(t, c.Servers[0])
 }
 
-// manualContender assembles a program from the manual's JavaScript, and returns its path.
-func manualContender(t *testing.T) string {
-	dir := t.TempDir()
-	driver, err := os.ReadFile("testdata/contender.mjs")
-	must(t, err)
-	for name, text := range map[string]string{
-		"lock.mjs":   fromManual(t, "(?s)```js lock.mjs\n(.*?)```"),
-		"fenced.mjs": fromManual(t, "(?s)```js fenced.mjs\n(.*?)```"),
-		"main.mjs":   fromManual(t, "(?s)```js invoice.mjs\n(.*?)await withLock") + string(driver),
-	} {
-		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+// In TestLocksOnAHungServer, each form holds a lock through a server that hangs, while a successor waits on the others.
+// After the server has continued, the locks are taken away again by deleting their keys.
+func TestLocksOnAHungServer(t *testing.T) {
+	c := startContest(t, process.Options{Edit: func(_ *process.Server, text string) string {
+		return strings.Replace(text, "\ncluster {", "\ncluster {\n  no_advertise: true", 1)
+	}})
+	leader := c.leader()
+	healthy, hung := c.Servers[leader], c.Servers[(leader+1)%len(c.Servers)] // A failover would extend the leases.
+	isHolder := func(c lockledger.Contender) bool { return c.Hold == lockledger.UntilLost }
+	isSuccessor := func(c lockledger.Contender) bool { return !isHolder(c) }
+
+	planted := lockledger.New(t, c.Env(lockUser), "locks")
+	planted.Add(contender(lockledger.Careless, "planted", lockledger.UntilLost, hung))
+	planted.Add(contender(lockledger.Library, "planted", 0, healthy))
+	for _, form := range lockledger.Forms {
+		c.Add(contender(form, string(form), lockledger.UntilLost, hung))
+		c.Add(contender(lockledger.Library, string(form), 0, healthy))
 	}
-	root, err := process.Root()
-	must(t, err)
-	must(t, os.Symlink(filepath.Join(root, "compat/js/node_modules"), filepath.Join(dir, "node_modules")))
-	return filepath.Join(dir, "main.mjs")
+	planted.AwaitTurnsOf(isHolder)
+	c.AwaitTurnsOf(isHolder)
+
+	must(t, hung.Signal(syscall.SIGSTOP))
+	c.AwaitTurnsOf(isSuccessor)
+	wait.True(t, "the ledger to report the planted overlap", func() bool {
+		return strings.HasPrefix(strings.Join(planted.Result().Violations, ""), "OVERLAP: careless")
+	})
+	must(t, hung.Signal(syscall.SIGCONT))
+	c.AwaitTurnsOf(isHolder)
+
+	nc := healthy.Connect(t)
+	for _, form := range lockledger.Forms {
+		must(t, nc.PublishMsg(&nats.Msg{Subject: "$KV.locks." + string(form), Header: nats.Header{"KV-Operation": {"DEL"}}}))
+	}
+	c.AwaitTurnsOf(isSuccessor)
+	if lost := c.Finish().Lost; lost < len(lockledger.Forms) {
+		t.Errorf("only %d holders reported the loss of their lock", lost)
+	}
 }
 
-// contend runs a contender again and again until ctx ends.
-func (c *contest) contend(ctx context.Context, kind string, args ...string) {
-	command, err := process.Command()
+// upgrade replaces the servers one by one. Each of them also hangs once while the cluster has its old format.
+func (c *contest) upgrade() {
+	version, err := process.Output(exec.Command(*released, "version"))
 	must(c.t, err)
-	c.kinds = append(c.kinds, kind)
-	env := append(os.Environ(), "XDG_CONFIG_HOME="+c.Dir, "NATS_URL="+c.URLs(0), "CLEAT="+command[0], "JOURNAL="+c.journal, "KIND="+kind)
-	c.contenders.Go(func() {
-		for loop.Sleep(ctx, 100*time.Millisecond) {
-			cmd := exec.CommandContext(ctx, "sh", append([]string{"-c", `HOLDER=$$ exec "$0" "$@"`}, args...)...)
-			// With a pipe, Wait also waits for the job of a killed contender, which could still write to the journal.
-			var output bytes.Buffer
-			if cmd.Env, cmd.Stderr, cmd.WaitDelay = env, &output, wait.Timeout; cmd.Start() != nil {
-				continue
-			}
-			c.running.Store(cmd.Process.Pid, true)
-			if cmd.Wait() != nil && cmd.ProcessState.ExitCode() == 1 { // A lost lock has other codes.
-				c.t.Logf("%s: %s", kind, &output)
-			}
-			c.running.Delete(cmd.Process.Pid)
-		}
+	for _, s := range c.Servers {
+		c.hang(s)
+		c.AwaitTurnsOf(func(each lockledger.Contender) bool { // On 0.5, only the forms with a fallback work.
+			return !strings.Contains(version, "v0.5.") || slices.Contains([]lockledger.Form{lockledger.Library, lockledger.Command, lockledger.Elect}, each.Form)
+		})
+		s.Command = nil
+		must(c.t, s.Restart())
+		wait.For(c.t, "the health of "+s.Name, s.Healthy)
+	}
+	wait.True(c.t, "the current format", func() bool {
+		var status struct{ Format int }
+		out, err := process.Output(c.Cleat(process.Admin, "cluster", "upgrade", "status", "-o", "json"))
+		return err == nil && json.Unmarshal([]byte(out), &status) == nil && status.Format == meta.Format
 	})
 }
 
-// awaitTurns waits until every kind of contender has made another fenced write.
-func (c *contest) awaitTurns() {
-	before := len(readJournal(c.t, c.journal))
-	for _, kind := range c.kinds {
-		wait.Within(c.t, 2*wait.Timeout, "a turn of "+kind, wait.Holds(func() bool {
-			return slices.ContainsFunc(readJournal(c.t, c.journal)[before:], func(l journalLine) bool { return l.kind == kind && l.event == "0" })
-		}))
+// randomFault injects and heals a fault, and returns its name.
+func (c *contest) randomFault() string {
+	ofHolder := []lockledger.Fault{lockledger.Kill, lockledger.Pause, lockledger.PauseHost}
+	switch n := rand.N(len(ofHolder) + 2); {
+	case n == len(ofHolder):
+		c.killLeader()
+		return "leader killed"
+	case n > len(ofHolder):
+		c.hang(c.Servers[rand.N(len(c.Servers))])
+		return "server hung"
+	case c.Disturb("lock", ofHolder[n]):
+		return string(ofHolder[n])
 	}
+	return "none"
+}
+
+func (c *contest) hang(s *process.Server) {
+	must(c.t, s.Signal(syscall.SIGSTOP))
+	time.Sleep(lockTTL/2 + rand.N(2*lockTTL))
+	must(c.t, s.Signal(syscall.SIGCONT))
 }
 
 func (c *contest) killLeader() {
-	leader := c.Servers[untilLeader(c.t, c.Servers, "locks")]
+	leader := c.Servers[c.leader()]
 	leader.Kill()
 	time.Sleep(rand.N(2 * time.Second))
 	must(c.t, leader.Start())
-}
-
-// The faults of a holder.
-const (
-	killHolder  = "holder killed"
-	pauseHolder = "holder paused"
-	pauseHost   = "holder and command paused" // as in a suspended VM, where the watchdog cannot stop the command either
-)
-
-// disturbHolder injects a fault into the latest holder, if that is a running process. The short test spares JavaScript,
-// whose TTL is long.
-func (c *contest) disturbHolder(fault string) bool {
-	lines := readJournal(c.t, c.journal)
-	holder := lines[len(lines)-1]
-	if _, alive := c.running.Load(holder.pid); !alive || testing.Short() && holder.kind == "JavaScript" {
-		return false
-	}
-	pids := []int{holder.pid}
-	switch fault {
-	case killHolder:
-		signalAll(pids, syscall.SIGKILL)
-		return true
-	case pauseHost:
-		pids = family(holder.pid)
-	}
-	signalAll(pids, syscall.SIGSTOP)
-	if time.Sleep(lockTTL/2 + rand.N(2*lockTTL)); holder.kind == "JavaScript" {
-		time.Sleep(2 * lockTTL)
-	}
-	if len(pids) > 1 { // The command gets a head start, so that it acts on its stale token.
-		signalAll(commandOf(pids), syscall.SIGCONT)
-		time.Sleep(time.Second)
-	}
-	signalAll(pids, syscall.SIGCONT)
-	return true
-}
-
-// commandOf returns the processes of the critical section, without cleat lock and its watchdog.
-func commandOf(pids []int) []int {
-	for _, pid := range pids {
-		if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); strings.HasPrefix(string(line), "sh\x00-c\x00for") {
-			return family(pid)
-		}
-	}
-	return nil
-}
-
-// judgeJournal fails if a write succeeded that started after a holder with a higher token had started to work.
-func judgeJournal(t *testing.T, lines []journalLine) {
-	var newest uint64
-	var refused int
-	turns := map[string]int{}
-	holders, stale, overlapped := map[uint64]int{}, map[uint64]bool{}, map[uint64]bool{}
-	for _, l := range lines {
-		if pid, ok := holders[l.token]; ok && pid != l.pid {
-			t.Errorf("processes %d and %d both got token %d", pid, l.pid, l.token)
-		} else if !ok {
-			turns[l.kind]++
-		}
-		holders[l.token], newest = l.pid, max(newest, l.token)
-		if l.token < newest {
-			overlapped[l.token] = true
-		}
-		switch {
-		case l.event == "work":
-			stale[l.token] = l.token < newest
-		case stale[l.token] && l.event == "0":
-			t.Errorf("a write with token %d was accepted during a later critical section", l.token)
-		case stale[l.token]:
-			refused++
-		}
-	}
-	t.Logf("critical sections: %v; %d overlapped a later one, and %d writes with their tokens were refused", turns, len(overlapped), refused)
-	if *released != "" && len(overlapped) > 0 {
-		t.Error("critical sections overlapped")
-	}
-	if !testing.Short() && len(holders) < int(*contendFor/(10*lockTTL)) {
-		t.Error("the lock hardly changed hands")
-	}
 }
 
 // judgeFencedWrites checks that the stored tokens never decrease.
@@ -306,7 +243,7 @@ func judgeFencedWrites(t *testing.T, s *process.Server) {
 	untilDone(t, "read the fenced writes", func(ctx context.Context) error {
 		kv, err := js.KeyValue(ctx, "locks")
 		if err == nil {
-			history, err = kv.History(ctx, "data")
+			history, err = kv.History(ctx, "lock.data")
 		}
 		return err
 	})
@@ -319,4 +256,7 @@ func judgeFencedWrites(t *testing.T, s *process.Server) {
 		last = token
 	}
 	t.Logf("%d fenced writes were stored", len(history))
+	if !testing.Short() && len(history) < int(*contendFor/(10*lockTTL)) {
+		t.Error("the lock hardly changed hands")
+	}
 }

@@ -20,7 +20,7 @@ import (
 // Form is a way to take a lock.
 type Form string
 
-// The forms. JavaScript needs "make clients".
+// The forms. JavaScript needs "make deps".
 const (
 	Library    Form = "cleatkv"
 	Command    Form = "lock"
