@@ -23,7 +23,7 @@ check test lint api cores platforms compat upgrade: export CGO_ENABLED := 0
 check test: export GOFLAGS += -tags=invariants
 
 .DEFAULT_GOAL := build
-.PHONY: help build run console deps check test lint api race cores platforms fuzz compat upgrade chaos nightly sim bench pgo release
+.PHONY: help build run console clients deps check test lint api race cores platforms fuzz compat upgrade chaos nightly sim bench pgo release
 
 help: ## List the commands.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-9s %s\n", $$1, $$2 }' Makefile
@@ -37,6 +37,9 @@ run: build ## Build and start a server: embedded storage, no configuration.
 console: ## Rebuild the web console after a change to its source. Needs Node.js.
 	scripts/console.sh
 
+clients: deps ## Build the lock packages for JavaScript and Python, in dist/clients.
+	scripts/clients.sh pack
+
 deps: ## Install what the tests need: JavaScript packages, and as root on Debian in CI the C client and Chromium.
 	scripts/deps.sh
 
@@ -46,17 +49,19 @@ check: ## A few minutes: the server and the tool without clusters, and the Go cl
 
 test: deps ## The short form of the Go tests with assertions on, and the Go, JavaScript and C clients.
 	go build -o bin/test/cleat ./cmd/cleat
+	CLEAT="$(CURDIR)/bin/test/cleat" scripts/clients.sh test
 	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -timeout 30m -skip '^TestProduction$$' ./...
 
 nightly: build deps ## All long suites, or those in PARTS. Takes hours, and needs root.
 	scripts/deps.sh nightly
 	CYCLES=$${CYCLES:-10} scripts/suites.sh $(or $(PARTS),all)
 
-lint: ## Formatting and static analysis.
+lint: deps ## Formatting and static analysis.
 	go vet -tags invariants ./...
 	go run $(GOLANGCI) run
 	cd bench && go run $(GOLANGCI) run .
 	go run $(ACTIONLINT) -shellcheck= -pyflakes=
+	scripts/clients.sh lint
 
 api: ## Check that the public Go packages are compatible with the last release.
 	scripts/apidiff.sh 60f45c72

@@ -182,10 +182,16 @@ func (r *reader) libraries() {
 		}
 		r.write(name, string(text))
 	}
-	for _, dir := range []string{"compat/js/node_modules", "cleatkv", "internal"} {
+	if err := os.MkdirAll(filepath.Join(r.dir, "node_modules", "@cleatkv"), 0o755); err != nil {
+		r.t.Fatal(err)
+	}
+	for link, dir := range map[string]string{
+		"cleatkv": "cleatkv", "internal": "internal", "cleat_lock": "clients/python/src/cleat_lock",
+		"node_modules/@nats-io": "compat/js/node_modules/@nats-io", "node_modules/@cleatkv/lock": "clients/js",
+	} {
 		path, err := filepath.Abs("../../" + dir)
 		if err == nil {
-			err = os.Symlink(path, filepath.Join(r.dir, filepath.Base(dir)))
+			err = os.Symlink(path, filepath.Join(r.dir, link))
 		}
 		if err != nil {
 			r.t.Fatal(err)
