@@ -56,6 +56,7 @@ type tenure struct {
 	validUntil          time.Time // promised by the grant and the confirmed renewals, and cut short by a revocation
 	doubtful            bool      // a renewal may still be on its way
 	fenced              []uint64  // the revisions of its acknowledged fenced writes
+	data                uint64    // the revision of a value that it put in the lock's key
 }
 
 func (t *tenure) String() string {

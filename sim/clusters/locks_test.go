@@ -15,7 +15,8 @@ import (
 )
 
 // In some runs, contenders queue for a lock that the server keeps. They cancel calls, lose replies, repeat old releases,
-// fall silent and have their key deleted. The checks are exclusion, order, tokens, and that a free lock is granted.
+// fall silent and have their key deleted or overwritten. The checks are exclusion, order, tokens, that a free lock is granted,
+// that no lock replaces data, and that delayed requests neither take nor free the lock.
 
 const queuers = 5
 
@@ -70,11 +71,29 @@ func (q queuer) run() {
 			t.validUntil = now
 		}
 		for range 1 + q.random.IntN(2) {
-			q.ask("RELEASE", api.LockReleaseRequest{ID: t.name}, new(api.LockResponse))
+			q.release(t)
 			time.Sleep(time.Duration(q.random.Int64N(int64(200 * time.Millisecond))))
 		}
 	}
 }
+
+// release ends a tenure in one of three ways. After a final release, it sends the acquire that a hung server would deliver.
+func (q queuer) release(t *tenure) {
+	request := api.LockReleaseRequest{ID: t.name, Final: q.oneIn(2)}
+	if t.token != 0 && q.oneIn(8) {
+		request = api.LockReleaseRequest{Force: true, Token: t.token}
+	}
+	var released, late api.LockResponse
+	if !q.ask("RELEASE", request, &released) || released.Reason != api.LockReasonFinal {
+		return
+	}
+	if q.ask("ACQUIRE", api.LockAcquireRequest{ID: t.name, TTL: t.ttl}, &late) && late.State != api.LockLost && late.Epoch == released.Epoch {
+		q.w.violated(fmt.Errorf("a delayed acquire has made %s %s after its final release", t, late.State))
+	}
+}
+
+// deleteKey deposes a holder, or removes the data that blocks the lock. The checks hold for either outcome.
+func (q queuer) deleteKey(t *tenure) { _, _ = q.write(t, lockKey, "KV-Operation: DEL") }
 
 func (l *locking) request(verb string) string {
 	if verb == "RENEW" {
@@ -155,6 +174,9 @@ func (q queuer) await(t *tenure) bool {
 		case q.ask("WAIT", api.LockWaitRequest{ID: t.name, Wait: t.ttl / 5}, &reply):
 			alive = q.learn(t, reply.LockStatus, t.validUntil) && q.checkNotFree(t)
 		}
+		if reply.Reason == api.LockReasonOccupied {
+			q.deleteKey(t)
+		}
 	}
 	return true
 }
@@ -179,8 +201,15 @@ func (q queuer) work(t *tenure) bool {
 		q.w.violated(fmt.Errorf("the token of %s is the revision of %q", t, stored.Message.Data))
 	}
 	deposed := q.oneIn(6)
-	if deposed {
-		_, _ = q.write(t, lockKey, "KV-Operation: DEL") // The checks hold for either outcome.
+	switch {
+	case deposed && q.oneIn(3):
+		if revision, err := q.write(t, lockKey, "Sim-Data: true"); err == nil {
+			t.data = revision
+		}
+	case deposed:
+		q.deleteKey(t)
+	case t.token > 1 && q.oneIn(4): // The delayed release of an earlier hold with this id must not let the next holder in.
+		q.ask("RELEASE", api.LockReleaseRequest{ID: t.name, Token: t.token - 1}, new(api.LockResponse))
 	}
 	for range q.random.IntN(3) {
 		time.Sleep(time.Duration(q.random.Int64N(int64(t.ttl / 4))))
@@ -200,6 +229,9 @@ func (w *world) judgeQueue(l *locking) {
 		if err == nil && (json.Unmarshal(m.data, &reply) != nil || reply.State != api.LockHeld) {
 			err = errors.New(string(m.data))
 		}
+		if reply.Reason == api.LockReasonOccupied {
+			queuer{&contender{w: w, l: l, home: w.hosts[0]}}.deleteKey(&tenure{name: "judge"})
+		}
 		return err
 	}) {
 		w.within(healTime, "all replicas of "+l.Name+" hold the same", (&world{hosts: w.hosts, buckets: []*bucket{l.bucket}}).equal)
@@ -209,6 +241,9 @@ func (w *world) judgeQueue(l *locking) {
 func (l *locking) judgeOrder() error {
 	for _, early := range l.tenures {
 		for _, late := range l.tenures {
+			if early.data != 0 && late.token == early.data+1 { // The bucket has no other key.
+				return fmt.Errorf("%s has replaced the data that %s wrote", late, early)
+			}
 			if early.queued.Before(late.requested) && late.token < early.token {
 				return fmt.Errorf("out of order: %s was queued before %s asked", early, late)
 			}
