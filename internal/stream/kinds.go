@@ -121,6 +121,7 @@ type kindRow struct {
 	name   string
 	format int // the cluster format from which it may be proposed; see meta.Format
 	apply  applyFunc
+	work   work // ignored if the command carries messages, whose size bounds the work
 
 	// stores also decides whether a retired stream refuses the command. Changing it for a released kind would change how
 	// old logs replay.
@@ -139,6 +140,15 @@ type kindRow struct {
 // applyFunc applies the body of a command. A refusal goes into r. An error means corruption, and stops the replica.
 type applyFunc func(a *apply, body []byte, r *Result) error
 
+// work says how long a command may take to apply; see Weight.
+type work uint8
+
+const (
+	lengthy      work = iota // it may visit many keys
+	usuallyCheap             // it seldom does, and is too frequent for a log entry each
+	cheap
+)
+
 // storing says whether a command counts as adding messages.
 type storing uint8
 
@@ -155,15 +165,15 @@ func init() {
 	kinds = [256]kindRow{
 		KindPublish: {name: "Publish", messages: oneMessage, scope: itsKey,
 			apply: decoded(decodePublish, (*apply).publish)},
-		KindDelete:    {name: "Delete", stores: never, apply: decoded(decodeDelete, (*apply).delete)},
+		KindDelete:    {name: "Delete", work: cheap, stores: never, apply: decoded(decodeDelete, (*apply).delete)},
 		KindPurge:     {name: "Purge", stores: never, apply: decoded(decodePurge, (*apply).purge)},
 		KindConfigure: {name: "Configure", stores: never, apply: decoded(decodeConfigure, (*apply).configure)},
 		KindExpire:    {name: "Expire", stores: never, apply: (*apply).applyExpire},
-		KindConsumer: {name: "Consumer", stores: never, scope: settledMessages, auxiliary: consumerGrowth,
+		KindConsumer: {name: "Consumer", work: usuallyCheap, stores: never, scope: settledMessages, auxiliary: consumerGrowth,
 			apply: as(KindConsumer, (*apply).consumerCommand)},
-		KindConsumerGone: {name: "ConsumerGone", stores: never, scope: settledMessages,
+		KindConsumerGone: {name: "ConsumerGone", work: usuallyCheap, stores: never, scope: settledMessages,
 			apply: as(KindConsumerGone, (*apply).consumerCommand)},
-		KindConsumerState: {name: "ConsumerState", stores: never, scope: settledMessages,
+		KindConsumerState: {name: "ConsumerState", work: cheap, stores: never, scope: settledMessages,
 			apply: as(KindConsumerState, (*apply).consumerCommand)},
 		KindCopied: {name: "Copied", imported: copiedMessage, auxiliary: sourceGrowth,
 			apply: decoded(decodeCopied, (*apply).copied)},
@@ -174,8 +184,9 @@ func init() {
 		KindRestored:  {name: "Restored", imported: mirroredMessage, apply: decoded(decodeMirrored, (*apply).restored)},
 		KindBatch: {name: "Batch", format: 4, messages: decodeBatch, scope: itsMessages,
 			apply: as(KindBatch, (*apply).batchCommand)},
-		KindScheduled: {name: "Scheduled", format: 5, unsized: true, growth: scheduledGrowth, apply: (*apply).scheduledCommand},
-		KindFast:      {name: "Fast", format: 5, messages: fastMessages, apply: (*apply).applyFast},
+		KindScheduled: {name: "Scheduled", format: 5, work: cheap, unsized: true, growth: scheduledGrowth,
+			apply: (*apply).scheduledCommand},
+		KindFast: {name: "Fast", format: 5, messages: fastMessages, apply: (*apply).applyFast},
 		KindTrial: {name: "Trial", format: 5, unsized: true, messages: oneMessage,
 			apply: decoded(decodePublish, (*apply).applyTrial)},
 		KindMirroredBatch: {name: "MirroredBatch", format: 7, imported: decodeMirroredBatch, auxiliary: mirrorGrowth,
@@ -183,25 +194,27 @@ func init() {
 		KindMirroredRemovals: {name: "MirroredRemovals", format: 13, stores: never, apply: (*apply).applyMirroredRemovals},
 		KindPurgeAhead:       {name: "PurgeAhead", format: 7, stores: never, apply: decoded(decodePurgeAhead, (*apply).purge)},
 		KindLogTime:          {name: "LogTime", format: 7, stores: never, apply: (*apply).applyLogTime},
-		KindExpireNewest:     {name: "ExpireNewest", format: 7, stores: never, apply: (*apply).applyExpireNewest},
+		KindExpireNewest:     {name: "ExpireNewest", format: 7, work: cheap, stores: never, apply: (*apply).applyExpireNewest},
 		KindLeasesOn:         {name: "LeasesOn", format: 8, stores: never, apply: as(KindLeasesOn, (*apply).leaseCommand)},
-		KindLeaseGrant: {name: "LeaseGrant", format: 8, stores: never, auxiliary: leaseGrowth,
+		KindLeaseGrant: {name: "LeaseGrant", format: 8, work: cheap, stores: never, auxiliary: leaseGrowth,
 			apply: as(KindLeaseGrant, (*apply).leaseCommand)},
-		KindLeaseRevoke: {name: "LeaseRevoke", format: 8, stores: never, apply: as(KindLeaseRevoke, (*apply).leaseCommand)},
+		KindLeaseRevoke: {name: "LeaseRevoke", format: 8, work: usuallyCheap, stores: never,
+			apply: as(KindLeaseRevoke, (*apply).leaseCommand)},
 		KindLeaseExpire: {name: "LeaseExpire", format: 8, stores: never, apply: as(KindLeaseExpire, (*apply).leaseCommand)},
 		KindLeaseTakeover: {name: "LeaseTakeover", format: 8, stores: never,
 			apply: as(KindLeaseTakeover, (*apply).leaseCommand)},
-		KindLeaseRenewed: {name: "LeaseRenewed", format: 8, stores: never, scope: noKeys,
+		KindLeaseRenewed: {name: "LeaseRenewed", format: 8, work: cheap, stores: never, scope: noKeys,
 			apply: as(KindLeaseRenewed, (*apply).leaseCommand)},
-		KindSessionBind: {name: "SessionBind", format: 8, stores: never, apply: as(KindSessionBind, (*apply).leaseCommand)},
+		KindSessionBind: {name: "SessionBind", format: 8, work: cheap, stores: never,
+			apply: as(KindSessionBind, (*apply).leaseCommand)},
 		KindDeleteKeys: {name: "DeleteKeys", format: 8, stores: ifLargeMarkers, growth: markerGrowth,
 			apply: (*apply).applyDeleteKeys},
-		KindLeaseRevokeAs: {name: "LeaseRevokeAs", format: 9, stores: ifLargeMarkers, growth: markerGrowth,
+		KindLeaseRevokeAs: {name: "LeaseRevokeAs", format: 9, work: usuallyCheap, stores: ifLargeMarkers, growth: markerGrowth,
 			apply: as(KindLeaseRevokeAs, (*apply).leaseCommand)},
 		KindBareBatch: {name: "BareBatch", format: 10, messages: decodeBatch, scope: itsMessages,
 			apply: as(KindBareBatch, (*apply).batchCommand)},
 		KindCompact:       {name: "Compact", format: 12, stores: never, apply: (*apply).applyCompact},
-		KindKeyPurge:      {name: "KeyPurge", format: 12, stores: never, apply: (*apply).applyKeyPurge},
+		KindKeyPurge:      {name: "KeyPurge", format: 12, work: usuallyCheap, stores: never, apply: (*apply).applyKeyPurge},
 		KindExpireSome:    {name: "ExpireSome", format: 12, stores: never, apply: (*apply).expireSome},
 		KindTrackVanished: {name: "TrackVanished", format: 12, stores: never, apply: (*apply).applyTrackVanished},
 		KindBranch:        {name: "Branch", format: 12, stores: never, apply: (*apply).applyBranch},
@@ -212,11 +225,13 @@ func init() {
 		KindAuditedPurge:  {name: "AuditedPurge", format: 12, apply: (*apply).applyAuditedPurge},
 		KindTxn:           {name: "Txn", format: 12, messages: txnWrites, scope: txnKeys, apply: (*apply).applyTxn},
 
-		KindLockAcquire: {name: "LockAcquire", format: 13, auxiliary: contenderGrowth, apply: decoded(decodeAcquire, (*apply).acquire)},
-		KindLockRelease: {name: "LockRelease", format: 13, stores: never, apply: as(KindLockRelease, (*apply).releaseCommand)},
-		KindSafeAcquire: {name: "SafeAcquire", format: 14, auxiliary: contenderGrowth,
+		KindLockAcquire: {name: "LockAcquire", format: 13, work: cheap, auxiliary: contenderGrowth,
+			apply: decoded(decodeAcquire, (*apply).acquire)},
+		KindLockRelease: {name: "LockRelease", format: 13, work: cheap, stores: never,
+			apply: as(KindLockRelease, (*apply).releaseCommand)},
+		KindSafeAcquire: {name: "SafeAcquire", format: 14, work: cheap, auxiliary: contenderGrowth,
 			apply: withSafeLocks(decoded(decodeAcquire, (*apply).acquire))},
-		KindSafeRelease: {name: "SafeRelease", format: 14, stores: never,
+		KindSafeRelease: {name: "SafeRelease", format: 14, work: cheap, stores: never,
 			apply: withSafeLocks(as(KindSafeRelease, (*apply).releaseCommand))},
 		KindLockSweep: {name: "LockSweep", format: 14, stores: never, apply: withSafeLocks((*apply).applyLockSweep)},
 	}

@@ -33,15 +33,10 @@ func Weight(command []byte) int {
 	if len(command) == 0 {
 		return 0
 	}
-	kind := Kind(command[0])
-	if row := &kinds[kind]; row.messages != nil || row.imported != nil {
+	switch row := &kinds[command[0]]; {
+	case row.messages != nil, row.imported != nil, row.work == cheap:
 		return 0
-	}
-	switch kind {
-	case KindDelete, KindConsumerState, KindScheduled, KindExpireNewest, KindLeaseGrant, KindLeaseRenewed, KindSessionBind,
-		KindLockAcquire, KindLockRelease:
-		return 0
-	case KindKeyPurge, KindLeaseRevoke, KindLeaseRevokeAs, KindConsumer, KindConsumerGone: // frequent, and seldom large
+	case row.work == usuallyCheap:
 		return 1
 	}
 	return replica.EntryWeight
