@@ -78,6 +78,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatdiskfull
+      - alert: CleatQuotaNearlyFull
+        expr: storage_quota_used_ratio{account=""} >= 0.8 or max without (instance, pod, server_id) (storage_quota_used_ratio{account!=""}) >= 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "At least 80 % of the {{ $labels.storage }} storage quota of {{ or $labels.account $labels.instance }} is used"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatquotanearlyfull
       - alert: CleatReloadRejected
         expr: cleat_config_reload_rejected == 1
         for: 1m

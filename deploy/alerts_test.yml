@@ -42,6 +42,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="CleatLinkBroken"}', value: 1 }
           - { labels: '{alertname="CleatServerImpaired"}', value: 1 }
+  - name: an account and a server are near their quotas
+    interval: 30s
+    input_series:
+      - { series: 'storage_quota_used_ratio{instance="a",account="A"}', values: '0.9x40' }
+      - { series: 'storage_quota_used_ratio{instance="b",account="A"}', values: '0.9x40' }
+      - { series: 'storage_quota_used_ratio{instance="a",account="B"}', values: '0.7x40' }
+      - { series: 'storage_quota_used_ratio{instance="a"}', values: '0.8x40' }
+      - { series: 'up{job="cleat",instance="a"}', values: '1x40' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatQuotaNearlyFull"}', value: 2 }
   - name: all servers are down
     interval: 30s
     input_series:

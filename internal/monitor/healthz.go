@@ -22,6 +22,7 @@ type HealthWarning struct {
 	Account string `json:"account,omitempty"` // set if it concerns only that account
 	Peer    string `json:"peer,omitempty"`    // the server that cannot be reached
 	Via     string `json:"via,omitempty"`     // a server that does reach Peer
+	Storage string `json:"storage,omitempty"` // of a quota: "file" or "memory"
 	Warning string `json:"warning"`
 }
 

@@ -278,12 +278,14 @@ func (m *Monitor) accountDetails(streams []Stream, q JszQuery) []*AccountDetail 
 			a = &AccountDetail{Name: m.accountTag(s.Account), ID: s.Account}
 			byName[s.Account] = a
 		}
-		if reserved := uint64(max(s.Info.Config.MaxBytes, 0)); s.Info.Config.Storage == api.MemoryStorage {
-			a.Memory += s.Info.State.Bytes
-			a.ReservedMemory += reserved
+		bytes := s.Info.State.Bytes
+		if w := s.Info.Window; w != nil {
+			bytes += w.Bytes
+		}
+		if s.Info.Config.Storage == api.MemoryStorage {
+			a.Memory += bytes
 		} else {
-			a.Storage += s.Info.State.Bytes
-			a.ReservedStorage += reserved
+			a.Storage += bytes
 		}
 		if (q.Streams || q.Consumers || q.DirectConsumers) && (s.Leader || !q.StreamLeaderOnly) {
 			a.Streams = append(a.Streams, streamDetail(s, q))
@@ -292,6 +294,10 @@ func (m *Monitor) accountDetails(streams []Stream, q JszQuery) []*AccountDetail 
 	out := make([]*AccountDetail, 0, len(byName))
 	for _, a := range byName {
 		a.API.Total, a.API.Errors = m.src.JetStream.Requests(a.ID)
+		if m.src.Quotas != nil { // As on nats-server, these fields are the limits, and "unlimited" is the highest number.
+			memory, file := m.src.Quotas.AccountQuota(a.ID)
+			a.ReservedMemory, a.ReservedStorage = uint64(memory), uint64(file)
+		}
 		out = append(out, a)
 	}
 	slices.SortFunc(out, func(a, b *AccountDetail) int { return cmp.Compare(a.Name, b.Name) })

@@ -13,7 +13,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/progress"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/sys/escape"
@@ -133,7 +135,22 @@ func (m collector) collect(out emit) {
 			[]string{"server_id", "use", "file", "ca"}, []string{m.src.ServerID, cert.Use, cert.File, strconv.FormatBool(cert.CA)})
 	}
 	m.collectJetStream(out)
+	m.collectQuotas(out)
 	m.collectRaft(out)
+}
+
+func (m collector) collectQuotas(out emit) {
+	if m.src.Quotas == nil {
+		return
+	}
+	for _, u := range m.src.Quotas.QuotaUsage() {
+		tier := ""
+		if u.Tier != quota.AnyReplicas {
+			tier = api.TierName(u.Tier)
+		}
+		out("storage_quota_used_ratio", "Used share of an account's storage quota, or of the server's if the account is empty", u.Ratio(),
+			[]string{"server_id", "account", "storage", "tier"}, []string{m.src.ServerID, u.Account, u.Storage.String(), tier})
+	}
 }
 
 // collectRaft emits stats of the log and of the groups that share it.

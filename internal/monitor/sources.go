@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
 	"github.com/cleatkv/cleat/internal/server"
@@ -34,6 +35,13 @@ type Sources struct {
 	Operations func() []jetstream.Operation
 	// Watches describes the change logs of buckets; nil without JetStream.
 	Watches func() jetstream.WatchStats
+	Quotas  Quotas // nil without JetStream
+}
+
+// Quotas are the storage limits; see jetstream.Service.
+type Quotas interface {
+	AccountQuota(account string) (memory, file int64)
+	QuotaUsage() []quota.Usage
 }
 
 // Clients are the client connections.

@@ -147,3 +147,18 @@ func TestDefaultsYieldToTheRequest(t *testing.T) {
 		}
 	})
 }
+
+func TestQuotaIsReportedBeforeItIsReached(t *testing.T) {
+	withQuota(t, "1000000", func(t *testing.T, c *testCluster, js jetstream.JetStream) {
+		b := declare(t, js, jetstream.KeyValueConfig{Bucket: "b", Metadata: map[string]string{api.MetadataRetain: "1h"}})
+		for range 17 {
+			if _, err := b.Put(t.Context(), "k", make([]byte, 50_000)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(10 * time.Second)
+		c.expectPage(1, "/healthz?details=true", 200, "account A uses 85% of its file storage quota")
+		c.expectPage(1, "/metrics", 200, `storage_quota_used_ratio{account="A"`, `storage="file",tier=""} 0.85`)
+		c.expectPage(1, "/jsz?accounts=1", 200, `"reserved_storage": 1000000`)
+	})
+}

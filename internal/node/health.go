@@ -112,8 +112,8 @@ func (h nodeHealth) warnings(q monitor.HealthQuery) (all []monitor.HealthWarning
 		return all
 	}
 	if n.served.Load() {
-		for _, e := range n.streams.OverQuota() {
-			all = append(all, monitor.HealthWarning{Type: monitor.HealthQuota, Account: e.Account, Warning: e.Text})
+		for _, e := range n.streams.QuotaWarnings() {
+			all = append(all, monitor.HealthWarning{Type: monitor.HealthQuota, Account: e.Account, Storage: e.Storage, Warning: e.Text})
 		}
 	}
 	for _, e := range n.cluster.PeerErrors() {

@@ -78,6 +78,7 @@ func (n *node) sources() monitor.Sources {
 		src.Raft = n.cluster.Stats
 		src.Operations = n.streams.Operations
 		src.Watches = n.streams.WatchStats
+		src.Quotas = n.streams
 	}
 	return src
 }

@@ -251,7 +251,10 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 					g.leaderID = h.Data.Membership.Peer
 				}
 				if s.Config != nil {
-					g.Replicas = max(1, s.Config.Replicas)
+					g.Replicas, g.storage = max(1, s.Config.Replicas), s.Config.Storage
+				}
+				if s.Window != nil {
+					g.windowBytes = s.Window.Bytes
 				}
 				g.mirror, g.sources = s.Mirror, s.Sources
 				found[k] = g

@@ -64,7 +64,7 @@ func (v *View) Problems(want Expectations) []Problem {
 			add(Warning, "server %s is no longer a member but is still assigned %s", name, cli.Plural(offline[name], "replica"))
 		}
 	}
-	online, named, overQuota := 0, make(map[string]int), make(map[string]bool)
+	online, named := 0, make(map[string]int)
 	for _, s := range v.Servers {
 		if s.Removed { // It fails its health check by design, and does not count as online.
 			add(Warning, "%s", s.removalAdvice())
@@ -90,11 +90,7 @@ func (v *View) Problems(want Expectations) []Problem {
 		}
 		for _, w := range s.Warnings {
 			switch peer := v.Server(w.Peer); {
-			case w.Type == monitor.HealthQuota: // Every server reports it.
-				if !overQuota[w.Account] {
-					add(Warning, "%s", w.Warning)
-				}
-				overQuota[w.Account] = true
+			case w.Type == monitor.HealthQuota: // See quotaProblems.
 			case w.Peer == "" || peer == nil || peer.Online: // An offline peer is reported as a problem of its own.
 				add(Warning, "server %s: %s", s.Name, w.Warning)
 			}
@@ -104,6 +100,7 @@ func (v *View) Problems(want Expectations) []Problem {
 		}
 		online++
 	}
+	all = append(all, v.quotaProblems()...)
 	if want.Servers > 0 && online != want.Servers {
 		add(Warning, "%s online, expected %d", cli.Plural(online, "server"), want.Servers)
 	}

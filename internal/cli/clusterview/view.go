@@ -92,6 +92,9 @@ type Group struct {
 	accountID string // differs from Account in operator mode
 	leaderID  string // the leader's api.PeerInfo.Peer, if known
 
+	storage     api.StorageKind
+	windowBytes uint64 // of its retention window
+
 	mirror  *api.StreamSourceInfo
 	sources []*api.StreamSourceInfo
 }
