@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"path/filepath"
 	"strings"
@@ -11,11 +12,13 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 func (k *clusterCommand) recoverCommand() *cobra.Command {
-	var from string
+	var from, saveTo string
 	var accept bool
 	var key keyFlags
 	cmd := &cobra.Command{
@@ -39,6 +42,14 @@ buckets regain their configured number of replicas.`,
 		if from == "" {
 			return cli.Usagef("--from is required: give the data directory of the surviving server")
 		}
+		if cmd.Flags().Changed("save-to") {
+			if !accept || saveTo == "" {
+				return cli.Usagef("--save-to needs a directory and --i-accept-loss; a preview changes nothing")
+			}
+			if err := saveDataDir(from, saveTo); err != nil {
+				return fmt.Errorf("nothing was changed, because the copy failed: %w", err)
+			}
+		}
 		o, err := key.offlineOptions(cmd, from, accept)
 		if err != nil {
 			return err
@@ -57,8 +68,19 @@ buckets regain their configured number of replicas.`,
 	}
 	key.add(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "data `DIRECTORY` (store_dir) of the surviving server")
+	cmd.Flags().StringVar(&saveTo, "save-to", "", "first copy the data to this new or empty `DIRECTORY`")
 	cmd.Flags().BoolVar(&accept, "i-accept-loss", false, "recover, and permanently discard the data that only the other servers had")
 	return cmd
+}
+
+func saveDataDir(from, to string) (err error) {
+	if from, err = filepath.Abs(from); err != nil {
+		return err
+	}
+	if to, err = filepath.Abs(to); err != nil {
+		return err
+	}
+	return host.SaveDir(disk.OwnedLike(filepath.Join(from, host.WALDir), from), from, to)
 }
 
 // offlineOptions returns the options that open the data directory of a stopped server.
