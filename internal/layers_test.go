@@ -101,6 +101,7 @@ const policy = `
 	cli/kvclient, monitor < cli/clusterview;
 	cli/setup, cli/backup, node < cli/setup/preflight;
 	cli/setup/preflight, cli/clusterview < cli/setup/rollout < cmd/cleat;
+	cli/setup, cli/clusterview, sys/durable < cli/setup/kube < cmd/cleat;
 	config, sys/escape < node/logging, cli;
 	sys/escape < monitor;
 	monitor/console, cli/inspect, cli/adopt, cli/clusterview, node, node/logging < cmd/cleat;

@@ -107,7 +107,11 @@ func (g *generator) serverTemplate(h Host, now, limit time.Time) *x509.Certifica
 	if c.NotAfter.After(limit) {
 		c.NotAfter = limit
 	}
-	names := append([]string{h.Address}, g.Names...)
+	names := []string{h.Address}
+	if g.Kubernetes != nil {
+		names = g.podNames()
+	}
+	names = append(names, g.Names...)
 	if slices.ContainsFunc(names, func(name string) bool { return net.ParseIP(name) != nil }) {
 		names = append(names, "localhost") // The Node.js client verifies this name when it dials an IP address.
 	}

@@ -22,6 +22,7 @@ type Options struct {
 	BackupEnv     map[string]string
 	Port          int
 	DataDir       string
+	Kubernetes    Kubernetes
 
 	Names, RemoveNames []string // see Cluster.Names
 
@@ -42,6 +43,8 @@ type Cluster struct {
 	Backup    string            `json:"backup,omitempty"`
 	BackupEnv map[string]string `json:"backup_env,omitempty"`
 	Names     []string          `json:"names,omitempty"` // in every certificate, besides the host's address
+
+	Kubernetes *Kubernetes `json:"kubernetes,omitempty"` // nil for a cluster on hosts
 }
 
 // Host is one server.
@@ -97,6 +100,9 @@ func (c *Cluster) apply(name string, o Options) (added []Host, err error) {
 	}
 	if err := c.changeNames(o); err != nil {
 		return nil, err
+	}
+	if c.Kubernetes != nil || o.Kubernetes != (Kubernetes{}) {
+		return nil, c.changeKubernetes(o)
 	}
 	return c.changeHosts(o)
 }
@@ -190,6 +196,14 @@ func (c *Cluster) unusedName(address string) string {
 	return name
 }
 
+// size returns the number of servers.
+func (c Cluster) size() int {
+	if c.Kubernetes != nil {
+		return c.Kubernetes.Servers
+	}
+	return len(c.Hosts)
+}
+
 // RoutePort returns the port for the other servers.
 func (c Cluster) RoutePort() int { return c.Port + 2000 }
 
@@ -204,6 +218,9 @@ func (c Cluster) BackupDir() bool { return strings.HasPrefix(c.Backup, "/") }
 
 // URLs returns the server list for clients.
 func (c Cluster) URLs() string {
+	if c.Kubernetes != nil {
+		return c.urlOf("localhost") // The workstation connects through a port-forward.
+	}
 	urls := make([]string, len(c.Hosts))
 	for i, h := range c.Hosts {
 		urls[i] = "tls://" + h.At(c.Port)

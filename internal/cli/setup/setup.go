@@ -69,10 +69,14 @@ func plan(dir string, o Options, renew bool, now time.Time) (*generator, error) 
 	if err := g.users(o); err != nil {
 		return nil, err
 	}
-	g.fail(g.checkBackupPassword())
-	g.configurations()
-	if o.changesUsers() || len(g.rotated) > 0 {
-		g.fail(g.checkUsersReachHosts())
+	if g.Kubernetes != nil {
+		g.kustomization()
+	} else {
+		g.fail(g.checkBackupPassword())
+		g.configurations()
+		if o.changesUsers() || len(g.rotated) > 0 {
+			g.fail(g.checkUsersReachHosts())
+		}
 	}
 	d.state.Cluster = g.Cluster
 	return g, g.err
@@ -84,8 +88,13 @@ func Check(dir string, now time.Time) error {
 	if err != nil {
 		return err
 	}
+	return g.checkCurrent(dir)
+}
+
+func (g *generator) checkCurrent(dir string) error {
 	for _, c := range g.pending {
-		if slices.ContainsFunc(g.Hosts, func(h Host) bool { return path.Dir(c.name) == h.Address }) {
+		manifest := g.Kubernetes != nil && path.Dir(c.name) == kubernetesDir
+		if manifest || slices.ContainsFunc(g.Hosts, func(h Host) bool { return path.Dir(c.name) == h.Address }) {
 			return fmt.Errorf("%s is out of date; first run: cleat init %s", c.name, cli.Words(dir))
 		}
 	}
@@ -103,19 +112,22 @@ func Hosts(dir string, now time.Time) ([]Host, error) {
 
 // Run creates or updates the files of a cluster in dir.
 func Run(dir string, o Options, now time.Time) (*Result, error) {
-	g, err := plan(dir, o, len(o.Remove) == 0 && !o.changesUsers(), now)
+	g, err := plan(dir, o, len(o.Remove) == 0 && o.Kubernetes.Servers == 0 && !o.changesUsers(), now)
 	if err != nil {
 		return nil, err
 	}
 	g.appendID(now)
+	if g.Kubernetes != nil {
+		g.recordRun()
+	}
 	if err := g.commit(); err != nil {
 		return nil, err
 	}
 	for _, name := range g.conflicts {
 		g.warn("kept your edit of %s; merge the changes from %[1]s.new", filepath.Join(dir, name))
 	}
-	if len(g.Hosts)%2 == 0 {
-		g.warn("%d servers tolerate no more failures than %d", len(g.Hosts), len(g.Hosts)-1)
+	if g.size()%2 == 0 {
+		g.warn("%d servers tolerate no more failures than %d", g.size(), g.size()-1)
 	}
 	if g.Backup == "" {
 		g.warn("the cluster has no backup; run this command again with --backup TARGET")
@@ -123,7 +135,7 @@ func Run(dir string, o Options, now time.Time) (*Result, error) {
 		g.warn("every host takes turns writing to %s, so mount the same network file system there on all of them", g.Backup)
 	}
 	for _, dir := range []string{g.DataDir, g.Backup} {
-		if sandboxedPattern.MatchString(dir) {
+		if g.Kubernetes == nil && sandboxedPattern.MatchString(dir) {
 			g.warn("the packaged systemd units cannot use %s, because they set ProtectHome and PrivateTmp; choose a directory such as /srv/cleat", dir)
 		}
 	}
