@@ -1,7 +1,10 @@
 # Values for running three cleat servers with the official NATS Helm chart:
 #
+#   kubectl create secret generic cleat-admin --from-literal password=$(openssl rand -hex 16)
 #   helm repo add nats https://nats-io.github.io/k8s/helm/charts/
 #   helm install cleat nats/nats --values helm-values.yaml
+#
+# It is for those who migrate from nats-server; see docs/kubernetes.md, also before you scale down.
 #
 # Push the release image to a registry that your cluster can reach, and name it here.
 container:
@@ -12,16 +15,55 @@ container:
   resources:
     requests: { cpu: "1", memory: 2Gi }
     limits: { memory: 2Gi }
+  env:
+    # The login of "kubectl exec POD -- cleat cluster ...". The password must not contain a single quote.
+    NATS_USER: cleat-admin
+    NATS_PASSWORD:
+      valueFrom:
+        secretKeyRef: { name: cleat-admin, key: password }
+    # The server parses a variable's value, so it needs quotes. The chart sorts the variables, and this one must come later.
+    SYSTEM_PASSWORD: "'$(NATS_PASSWORD)'"
+    # The pod's DNS name, as in the chart's routes. Its address changes with every restart.
+    ROUTE_ADDRESS:
+      value:
+        $tplYaml: >-
+          $(POD_NAME).{{ .Values.headlessService.name }}
+          {{- with .Values.config.cluster }}
+          {{- if .routeURLs.useFQDN }}.{{ include "nats.namespace" $ }}.svc.{{ .routeURLs.k8sClusterDomain }}{{ end }}:{{ .port }}
+          {{- end }}
 
 config:
   cluster:
     enabled: true
     replicas: 3
+    merge:
+      advertise: << $ROUTE_ADDRESS >>
   jetstream:
     enabled: true
     fileStore:
       pvc:
         size: 10Gi
+  # Adds the user cleat-admin to the system account. Other accounts and anonymous clients keep working. It is left out
+  # where it could lock out a release's clients: with a system account, a single login, accounts without any user, an
+  # operator or included files. Your own config.patch replaces this one. Point NATS_USER at your own system user then.
+  patch:
+    - $tplYamlSpread: |
+        {{- $own := .Values.config.merge }}
+        {{- $login := $own.authorization | default dict }}
+        {{- $system := or $own.system_account $own.system $own.no_system_account $own.no_sys_acc (hasKey ($own.accounts | default dict) "$SYS") }}
+        {{- $single := and $login (not $login.users) }}
+        {{- $open := and $own.accounts (not (contains `"users"` (toJson $own))) }}
+        {{- if or $system $single $open $own.operator (contains "$include" (toJson $own)) }}
+        []
+        {{- else }}
+        {{- if not $own.accounts }}
+        - { op: add, path: /accounts, value: {} }
+        {{- end }}
+        - op: add
+          path: /accounts/$SYS
+          value:
+            users: [{ user: cleat-admin, password: << $SYSTEM_PASSWORD >> }]
+        {{- end }}
 
 podTemplate:
   # Restart the pods when the configuration changes, because a reload cannot apply every setting.

@@ -2,13 +2,16 @@ package guide
 
 import (
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/coder/websocket"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"go.yaml.in/yaml/v3"
@@ -26,9 +29,10 @@ func TestDeployments(t *testing.T) {
 		host   string // the route address of server %d
 		server string // its name
 		env    string
+		check  func(t *testing.T, run runner, monitor string)
 	}{
-		"compose": {composed(t), "n%d:6222", "n%d", "NAME"},
-		"helm":    {chart(t), "cleat-nats-%d.cleat-nats-headless:6222", "cleat-nats-%d", "SERVER_NAME"},
+		"compose": {strings.ReplaceAll(composed(t).Configs["cleat.conf"].Content, "$$", "$"), "n%d:6222", "n%d", "NAME", checkCompose},
+		"helm":    {chart(t), "cleat-nats-%d.cleat-nats-headless:6222", "cleat-nats-%d", "SERVER_NAME", checkChart},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -49,6 +53,7 @@ func TestDeployments(t *testing.T) {
 				}
 				return i
 			}
+			var run runner
 			for i := range 3 {
 				dir := t.TempDir()
 				text := strings.ReplaceAll(strings.ReplaceAll(d.config, `"/data"`, fmt.Sprintf("%q", dir)), "/var/run/nats", dir)
@@ -59,26 +64,52 @@ func TestDeployments(t *testing.T) {
 					text = strings.ReplaceAll(text, fmt.Sprintf(":%d\"", p), fmt.Sprintf(":%d\"", p+by[i]))
 					text = strings.ReplaceAll(text, fmt.Sprintf(": %d", p), fmt.Sprintf(": %d", p+by[i]))
 				}
-				launch(t, dir, text, d.env+"="+fmt.Sprintf(d.server, number(i)))
+				run = launch(t, dir, text, d.env+"="+fmt.Sprintf(d.server, number(i)),
+					"ROUTE_ADDRESS="+shifts[i], "SYSTEM_PASSWORD='"+chartPassword+"'", "NATS_URL="+urls[i])
 			}
 			store(t, strings.Join(urls, ","))
+			d.check(t, run, fmt.Sprintf("127.0.0.1:%d", 8222+by[2]))
 		})
 	}
 }
 
-// composed returns the configuration in the compose file, as a container sees it.
-func composed(t *testing.T) string {
+// runner repeats a cleat command until it succeeds, as if in a server's container.
+type runner func(args ...string)
+
+// chartPassword would be a number with a unit, if the server did not get it in quotes.
+const chartPassword = "12e"
+
+func checkChart(_ *testing.T, run runner, _ string) {
+	run("cluster", "ok-to-stop", "cleat-nats-2", "--user", "cleat-admin", "--password", chartPassword)
+}
+
+func checkCompose(t *testing.T, run runner, monitor string) {
+	run(composed(t).Services["n3"].Healthcheck.Test[2:]...)
+	run("kv", "put", "b", "k", "mistake")
+	run("kv", "rollback", "b", "--to", "1", "--force")
+	// Like a published port, this header makes the browser a remote one.
+	remote := &websocket.DialOptions{HTTPHeader: http.Header{"X-Forwarded-For": {"192.0.2.1"}}}
+	socket, _, err := websocket.Dial(t.Context(), "ws://"+monitor+"/console/socket", remote)
+	if err != nil {
+		t.Fatal(err)
+	}
+	socket.CloseNow()
+}
+
+type composeFile struct {
+	Configs  map[string]struct{ Content string }
+	Services map[string]struct{ Healthcheck struct{ Test []string } }
+}
+
+func composed(t *testing.T) (file composeFile) {
 	text, err := os.ReadFile("../../deploy/compose.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var file struct {
-		Configs map[string]struct{ Content string }
-	}
 	if err := yaml.Unmarshal(text, &file); err != nil {
 		t.Fatal(err)
 	}
-	return strings.ReplaceAll(file.Configs["cleat.conf"].Content, "$$", "$")
+	return file
 }
 
 // chart returns the configuration that version 2.14.2 of the NATS chart generates: "helm template cleat nats/nats
@@ -91,7 +122,7 @@ func chart(t *testing.T) string {
 	return string(text)
 }
 
-func launch(t *testing.T, dir, config, env string) {
+func launch(t *testing.T, dir, config string, env ...string) runner {
 	exe, err := process.Build()
 	if err != nil {
 		t.Fatal(err)
@@ -101,8 +132,19 @@ func launch(t *testing.T, dir, config, env string) {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(exe, "server", "--config", path)
-	cmd.Env = append(os.Environ(), env)
+	cmd.Env = append(os.Environ(), env...)
 	process.Background(t, cmd)
+	return func(args ...string) {
+		if i := slices.Index(args, "/cleat.conf"); i >= 0 {
+			args[i] = path
+		}
+		wait.Within(t, patience, strings.Join(args, " "), func() error {
+			client := exec.Command(exe, args...)
+			client.Env = cmd.Env
+			_, err := process.Output(client)
+			return err
+		})
+	}
 }
 
 // store puts a value into a bucket with three replicas, as soon as there are enough servers.
