@@ -32,23 +32,6 @@ debian() {
   fi
 }
 
-# "deps.sh nightly" installs what only the long suites need.
-if [ "${1:-}" = nightly ]; then
-  for need in strace:strace fusermount3:fuse3 nft:nftables ip:iproute2 debootstrap:debootstrap systemd-nspawn:systemd-container \
-    ssh:openssh-client podman:podman; do
-    command -v "${need%:*}" >/dev/null || debian "${need%:*}" "some long suites will fail" "${need#*:}"
-  done
-  exit
-fi
-
-# What the pages for users call, and few machines lack.
-for tool in curl openssl; do
-  command -v "$tool" >/dev/null || debian "$tool" "the test of the guide will fail" "$tool"
-done
-command -v mkfs.btrfs >/dev/null || debian mkfs.btrfs "the chaos suite fullvolume will fail" btrfs-progs
-command -v mkfs.xfs >/dev/null || debian mkfs.xfs "the chaos suite fullvolume will fail" xfsprogs
-[ -e /usr/include/nats/nats.h ] || debian "the NATS library for C" "its tests will be skipped" libnats-dev gcc libc6-dev
-command -v haproxy >/dev/null || debian HAProxy "make chaos SUITE=failover will fail" haproxy
 # unpack PACKAGE PATH... installs only these programs of a package, because installing it would start its service.
 unpack() {
   local package=$1 missing=() path download
@@ -65,17 +48,42 @@ unpack() {
     echo "deps: $package is missing: the tests that run it will be skipped; on Debian: apt-get install $package"
   fi
 }
+
+# conda NAME PROGRAM OUTCOME PACKAGE... installs from conda-forge in CI. Tests look in bin/NAME, and then on the PATH.
+conda() {
+  local install=(micromamba create --yes --quiet --prefix "$PWD/bin/$1" --override-channels --channel conda-forge "${@:4}")
+  if [ -x "bin/$1/bin/$2" ] || command -v "$2" >/dev/null; then
+    return
+  elif [ "${CI:-}" = true ] && command -v micromamba >/dev/null; then
+    "${install[@]}"
+  else
+    echo "deps: $1 is missing: $3; install it with: ${install[*]}"
+  fi
+}
+
+# "deps.sh nightly" installs what only the long suites need.
+if [ "${1:-}" = nightly ]; then
+  for need in strace:strace fusermount3:fuse3 nft:nftables ip:iproute2 debootstrap:debootstrap systemd-nspawn:systemd-container \
+    ssh:openssh-client podman:podman runc:runc busybox:busybox iptables:iptables pgrep:procps; do
+    command -v "${need%:*}" >/dev/null || debian "${need%:*}" "some long suites will fail" "${need#*:}"
+  done
+  unpack containerd usr/bin/{containerd,containerd-shim-runc-v2,ctr}
+  [ -x /usr/lib/cni/bridge ] || debian "the CNI bridge plugin" "the suite kubernetes will fail" containernetworking-plugins
+  conda kubernetes kubelet "the suite kubernetes will fail" kubernetes-{server,node,client}=1.34.3 coredns=1.8.4 etcd=3.4.16
+  exit
+fi
+
+# What the pages for users call, and few machines lack.
+for tool in curl openssl; do
+  command -v "$tool" >/dev/null || debian "$tool" "the test of the guide will fail" "$tool"
+done
+command -v mkfs.btrfs >/dev/null || debian mkfs.btrfs "the chaos suite fullvolume will fail" btrfs-progs
+command -v mkfs.xfs >/dev/null || debian mkfs.xfs "the chaos suite fullvolume will fail" xfsprogs
+[ -e /usr/include/nats/nats.h ] || debian "the NATS library for C" "its tests will be skipped" libnats-dev gcc libc6-dev
+command -v haproxy >/dev/null || debian HAProxy "make chaos SUITE=failover will fail" haproxy
 unpack prometheus usr/bin/prometheus usr/bin/promtool
 unpack nginx usr/sbin/nginx
-# The S3 server of the backup drill. The test looks for it in bin/seaweedfs, and then on the PATH.
-seaweed=(micromamba create --yes --quiet --prefix "$PWD/bin/seaweedfs" --override-channels --channel conda-forge seaweedfs=4.18)
-if [ ! -x bin/seaweedfs/bin/weed ] && ! command -v weed >/dev/null; then
-  if [ "${CI:-}" = true ] && command -v micromamba >/dev/null; then
-    "${seaweed[@]}"
-  else
-    echo "deps: SeaweedFS is missing: the backup drill will be skipped; install it with: ${seaweed[*]}"
-  fi
-fi
+conda seaweedfs weed "the backup drill will be skipped" seaweedfs=4.18
 # The tools that lint and pack clients/python. scripts/clients.sh looks in bin/python-tools, and then on the PATH.
 python_tools=(micromamba create --yes --quiet --prefix "$PWD/bin/python-tools" --override-channels --channel conda-forge
   python=3.11 ruff=0.16.9 mypy=2.3.0 pip setuptools)

@@ -15,8 +15,9 @@ jobs:
       suites: ${{ steps.list.outputs.suites }}
     steps:
       - uses: actions/checkout@v5
+      # The suite "kubernetes" boots its node only under cgroup v1, which these runners lack.
       - id: list
-        run: echo "suites=$(grep -o '^[a-z][^ ]*' test/suites/suites.txt | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: echo "suites=$(grep -o '^[a-z][^ ]*' test/suites/suites.txt | grep -vx kubernetes | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
   suite:
     needs: list

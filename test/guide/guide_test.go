@@ -50,7 +50,7 @@ func TestGuide(t *testing.T) {
 		if testing.Short() { // The production guide ends with rare procedures, which install every host four more times.
 			text, _, _ = bytes.Cut(text, []byte("\n## Rotate the certificate authority\n"))
 		}
-		if len(parse(string(text))) == 0 {
+		if len(parse(string(text))) == 0 || filepath.Base(path) == "kubernetes.md" { // test/kubernetes runs that page.
 			continue
 		}
 		found++
