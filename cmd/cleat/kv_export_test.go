@@ -85,3 +85,24 @@ func TestImportIntoNATSServerWritesOnlyItsKeys(t *testing.T) {
 		t.Errorf("revision %d after\n%s", e.Revision(), s.file("out"))
 	}
 }
+
+func TestNestedFileWithPartialGrants(t *testing.T) {
+	s := newStageWith(t, `no_auth_user: admin
+authorization { users: [{user: admin, password: pw}, {user: db, password: pw, kv: [
+	{bucket: B, keys: "app.db.>", allow: [read, write]}, {bucket: B, keys: "app._shape", allow: [read]}]}] }`, jetstream.KeyValueConfig{})
+	for name, text := range map[string]string{"app.yaml": "{name: x, db: {v: 1}}", "db.yaml": "v: text"} {
+		s.check(os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o600))
+	}
+	const limited = " --user db --password pw"
+	words := func(command string) []string { return strings.Fields("kv " + command + " --timeout 1m") }
+	s.exits(s.start("out", words("import B app.yaml --prefix app --nested --force")...), 0)
+	s.exits(s.start("out", words("export B --prefix app --nested --file whole.json")...), 0)
+	s.start("whole", words("export B --prefix app --nested --watch --file whole.json"+limited)...)
+	s.start("part", words("export B --prefix app --nested --watch --file part.json"+limited)...)
+	s.await("whole", "keeping whole.json unchanged")
+	s.await("part", "lacks keys that its shape names")
+
+	s.exits(s.start("out", words("import B db.yaml --prefix app.db --nested --force"+limited)...), 0)
+	s.await("out", "cannot change app._shape")
+	s.await("part.json", "text") // A host that never had the hidden key keeps following.
+}

@@ -64,8 +64,9 @@ The format is detected from the file's name and content; --format overrides it:
 A file that is invalid or ambiguous is refused, and nothing changes. The refusal lists every problem and the flag that
 resolves it.
 
-An import of up to 1,000 changes is one transaction. If another client changes one of its keys after the preview,
-nothing changes and the exit code is 4. An import that cannot be a transaction says so before it writes.`,
+An import of up to 1,000 changes is one transaction. If another client changes one of its keys after the preview, or
+creates one that --prune would delete, nothing changes and the exit code is 4. An import that cannot be a transaction
+says so before it writes.`,
 		Example: `  cleat kv import CONFIG config.yaml
   cleat kv import CONFIG app.yaml --prefix app --nested --prune 'app.>' --dry-run
   consul kv export | cleat kv import CONFIG - --slashes-to-dots --invalid-keys rename --force`,
@@ -97,6 +98,9 @@ func (o *importOptions) run(ctx context.Context, r *clientRun, args []string) er
 	}
 	err = o.importFile(ctx, r, bucket, file)
 	if errors.Is(err, kvclient.ErrEnclosingShape) {
+		if err := r.out.Flush(); err != nil { // The warning belongs between the two previews.
+			return err
+		}
 		o.separateShape(err)
 		err = o.importFile(ctx, r, bucket, file) // It previews and asks again.
 	}

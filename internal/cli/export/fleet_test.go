@@ -33,18 +33,22 @@ func newFleet(t *testing.T, cfg jetstream.KeyValueConfig) *fleet {
 	server, err := embedded.Start()
 	f.check(err)
 	t.Cleanup(func() { f.check(server.Close()) })
-	nc, err := nats.Connect(server.URL())
+	f.connect(server.URL())
+	cfg.Bucket = "B"
+	f.store, err = f.JS.CreateKeyValue(f.ctx, cfg)
 	f.check(err)
-	t.Cleanup(nc.Close)
+	f.stream, err = f.JS.Stream(f.ctx, "KV_B")
+	f.check(err)
+	return f
+}
+
+func (f *fleet) connect(url string, options ...nats.Option) {
+	nc, err := nats.Connect(url, options...)
+	f.check(err)
+	f.t.Cleanup(nc.Close)
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
 	f.check(err)
 	f.Session = &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: js, Timeout: time.Minute}
-	cfg.Bucket = "B"
-	f.store, err = js.CreateKeyValue(f.ctx, cfg)
-	f.check(err)
-	f.stream, err = js.Stream(f.ctx, "KV_B")
-	f.check(err)
-	return f
 }
 
 func (f *fleet) check(err error) {

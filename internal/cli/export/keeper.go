@@ -60,7 +60,7 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 	}
 	if i := slices.IndexFunc(missing, k.isLost); guarded && i >= 0 {
 		if old, _ := k.File.read(); !bytes.Equal(old, c.Data) { // Otherwise the file has nothing to lose.
-			return nil, held("the shape names key %s, but %s: restore or delete the key", missing[i], k.fates[missing[i]].Reason)
+			return nil, held("the shape names key %s, but %s: undo that, or delete the key", missing[i], k.fates[missing[i]].Reason)
 		}
 	}
 	c.NoteMissing(s.Keys, missing, k.fates)

@@ -2,9 +2,12 @@ package export
 
 import (
 	"fmt"
+	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -102,4 +105,33 @@ func TestSectionFindsAShapeThatComesLater(t *testing.T) {
 	h.awaitText(`{"v":"2"}`)
 	f.apply(f.plan("app", `{"db":{"v":2}}`)) // Only the enclosing shape changes.
 	h.awaitText(`{"v":2}`)
+}
+
+// gate is a dialer that can be closed.
+type gate struct{ closed atomic.Bool }
+
+func (g *gate) Dial(network, address string) (net.Conn, error) {
+	if g.closed.Load() {
+		return nil, net.ErrClosed
+	}
+	return net.Dial(network, address)
+}
+
+func TestWatchAfterAnOutage(t *testing.T) {
+	f, g := newFleet(t, jetstream.KeyValueConfig{History: 2}), new(gate)
+	f.apply(f.plan("app", `{"a":1,"b":2,"c":3}`))
+	remote := *f
+	remote.connect(f.Conn.ConnectedUrl(), nats.SetCustomDialer(g), nats.MaxReconnects(-1), nats.ReconnectWait(time.Millisecond))
+	h := remote.newHost(nested("app"))
+	h.awaitText(`{"a":1,"b":2,"c":3}`)
+	offline := func(meanwhile func()) {
+		g.closed.Store(true)
+		f.check(remote.Conn.ForceReconnect())
+		meanwhile()
+		g.closed.Store(false)
+	}
+	offline(func() { f.check(f.store.Delete(f.ctx, "app.a")); f.compact() })
+	h.awaitText(`{"b":2,"c":3}`)
+	offline(func() { f.purge("app.b") })
+	h.awaitHold()
 }

@@ -37,6 +37,9 @@ func (s ShapeSearch) Covering(ctx context.Context, filter string) (shape jetstre
 	s.Client.Tolerate(keyfile.ShapeKey)
 	for _, key := range keyfile.ShapeKeysOf(filter) {
 		gettable := scope != "" && subject.Scope(scope).Matcher()(b.ReadSubject(key))
+		if gettable {
+			s.Insist = false // The server does report this user's permissions.
+		}
 		switch e, err := s.read(ctx, b, key, gettable); {
 		case natskv.Denied(err):
 			unreadable = cmp.Or(unreadable, key)
