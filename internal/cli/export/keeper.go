@@ -45,7 +45,7 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 		return nil, err
 	}
 	guarded := !r.AllowEmpty && k.File.exists()
-	c, failed := r.render(keys)
+	c, failed := r.Render(s.Keys)
 	if guarded {
 		blank := failed == nil && r.Template != nil && len(bytes.TrimSpace(c.Data)) == 0
 		if err := k.checkRemainder(ctx, s, keys, blank); err != nil {

@@ -107,6 +107,19 @@ func TestSectionFindsAShapeThatComesLater(t *testing.T) {
 	h.awaitText(`{"v":2}`)
 }
 
+func TestDeletedSectionLeavesNothing(t *testing.T) {
+	f := newFleet(t, jetstream.KeyValueConfig{})
+	f.apply(f.plan("app", `{"a":1,"db":{"allow":[],"v":1}}`))
+	h := f.newHost(nested("app.db"))
+	h.awaitText(`{"allow":[],"v":1}`)
+	f.check(f.store.Delete(f.ctx, "app.db.v"))
+	h.awaitText("{}")
+	f.apply(f.plan("app", `{"db":{"v":2}}`))
+	h.awaitText(`{"v":2}`)
+	f.apply(f.plan("app", `{"a":1}`)) // The shape no longer has the section.
+	h.awaitText("{}")
+}
+
 // gate is a dialer that can be closed.
 type gate struct{ closed atomic.Bool }
 

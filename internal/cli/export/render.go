@@ -85,9 +85,6 @@ func (r *Renderer) shaped(keys keyfile.Keys) bool {
 	return r.Nested && slices.ContainsFunc(slices.Collect(maps.Keys(keys)), keyfile.IsShapeKey)
 }
 
-// Render returns the file for a bucket's keys.
-func (r *Renderer) Render(all keyfile.Keys) (*Content, error) { return r.render(r.selected(all)) }
-
 // Incomplete returns an error if an import or a rollback has written only a part of the file's keys.
 func (r *Renderer) Incomplete(all keyfile.Keys) error {
 	if key := all.Incomplete(r.Filter); key != "" && r.Format != Raw {
@@ -116,13 +113,16 @@ func (c *Content) NoteMissing(all keyfile.Keys, missing []string, fates map[stri
 	c.Whole = len(doubtful) == 0 && len(all.Shapes()) > 0
 }
 
-func (r *Renderer) render(keys keyfile.Keys) (c *Content, err error) {
+// Render returns the file for a bucket's keys.
+func (r *Renderer) Render(all keyfile.Keys) (c *Content, err error) {
+	keys := r.selected(all)
 	c = &Content{Keys: len(keys), Shaped: r.shaped(keys)}
 	switch {
 	case r.Template != nil:
 		c.Data, err = r.Template.execute(keys)
 	case r.Nested:
-		c.Data, err = keyfile.Nesting{Format: r.Format, Prefix: r.Prefix, Selects: r.matches}.Marshal(keys)
+		_, ownShape := all[keyfile.Join(r.Prefix, keyfile.ShapeKey)]
+		c.Data, err = keyfile.Nesting{Format: r.Format, Prefix: r.Prefix, Section: !ownShape, Selects: r.matches}.Marshal(keys)
 	case r.Format != Raw:
 		err = r.renderFlat(c, keys)
 	case len(keys) == 0 && !r.AllowEmpty:

@@ -12,8 +12,9 @@ import (
 
 // Nesting turns dotted keys back into a nested document.
 type Nesting struct {
-	Format Format
-	Prefix string // was stripped from the keys; errors name full keys
+	Format  Format
+	Prefix  string // was stripped from the keys; errors name full keys
+	Section bool   // the document is a part of another, so it goes with its last key as it does there
 
 	// Selects reports whether the export's filter matches a full key. It decides on nulls and empty containers, which
 	// exist only in a shape. Nil selects all.
@@ -58,7 +59,7 @@ func (o Nesting) document(keys Keys) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if doc == nil {
+	if doc == nil || o.Section && o.isDeletedMapping(root) {
 		doc = &node{Kind: cmp.Or(root.shape.Kind, kindMapping)}
 	}
 	return doc, nil
@@ -203,6 +204,10 @@ func (o Nesting) selects(key string) bool { return o.Selects == nil || o.Selects
 
 func (o Nesting) selectsItems(s *slot) bool { return o.selects(Join(s.key, "0")) }
 
+func (o Nesting) isDeletedMapping(s *slot) bool {
+	return s.shape.Kind == kindMapping && !s.filled() && o.expectsKeys(s)
+}
+
 // expectsKeys reports whether the shape names a selected key at or below s.
 func (o Nesting) expectsKeys(s *slot) bool {
 	return s.expectsValue() && o.selects(s.key) || slices.ContainsFunc(s.items, o.expectsKeys)
@@ -234,7 +239,7 @@ func (o Nesting) buildContainer(s *slot) (*node, error) {
 		return cmp.Or(cmp.Compare(a.index(), b.index()), strings.Compare(a.segment, b.segment))
 	})
 	for _, item := range s.items {
-		if !item.filled() && (n.Kind == kindList && item.shape.hasKeys() || item.shape.Kind == kindMapping && o.expectsKeys(item)) {
+		if n.Kind == kindList && item.shape.hasKeys() && !item.filled() || o.isDeletedMapping(item) {
 			continue // The element or the section was deleted, so its nulls and empty lists go too.
 		}
 		built, err := o.build(item)
