@@ -132,7 +132,7 @@ func TestLocks(t *testing.T) {
 	}
 	c.AwaitTurns()
 	c.killLeader()
-	wait.True(t, "a holder to kill", func() bool { return c.Disturb("lock", lockledger.Kill) })
+	c.disturb(lockledger.Kill)
 	faults := map[string]int{}
 	for end := time.Now().Add(effort.Pick(0, *contendFor)); time.Now().Before(end); time.Sleep(time.Second + rand.N(4*time.Second)) {
 		faults[c.randomFault()]++
@@ -216,10 +216,15 @@ func (c *contest) randomFault() string {
 	case n > len(ofHolder):
 		c.hang(c.Servers[rand.N(len(c.Servers))])
 		return "server hung"
-	case c.Disturb("lock", ofHolder[n]):
+	default:
+		c.disturb(ofHolder[n])
 		return string(ofHolder[n])
 	}
-	return "none"
+}
+
+// disturb injects a fault into the next holder that is a process of its own.
+func (c *contest) disturb(fault lockledger.Fault) {
+	wait.True(c.t, "a holder to disturb", func() bool { return c.Disturb("lock", fault) })
 }
 
 func (c *contest) hang(s *process.Server) {

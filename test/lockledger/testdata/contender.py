@@ -6,7 +6,7 @@ import ssl
 import time
 from os import environ as env
 
-from cleat_lock import LockLost, lock
+from cleat_lock import LockLost, OutcomeUnknown, lock
 from connection import connect
 
 
@@ -25,6 +25,8 @@ async def work(held):
         sent = time.time_ns()
         await held.put(env["KEY"] + ".data", b"%d" % held.token)
         record("wrote", held.token, sent)
+    except OutcomeUnknown:
+        pass
     finally:
         record("working", held.token)
 
