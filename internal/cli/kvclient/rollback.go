@@ -39,6 +39,7 @@ type Rollback struct {
 
 	filter  string
 	marks   []Change                 // of shapes, before a rollback in several transactions
+	fences  []natskv.Op              // checks of the first transaction; see fenceImports
 	agedOut bool                     // the bucket's TTL is the reason for a skip
 	ttls    map[string]time.Duration // by key; see api.PastEntry.TTL
 	made    time.Time
@@ -253,9 +254,13 @@ func (c Past) commit(ctx context.Context, b *natskv.Bucket, plan *Rollback, batc
 	for i := range ops {
 		ops[i].Splittable = true
 	}
+	checks = slices.Concat(checks, plan.fences)
 	revision, err = b.Commit(ctx, slices.Concat(ops, checks))
 	if len(checks) > 0 && natskv.Permanent(err) && !natskv.WrongRevision(err) {
-		return b.Commit(ctx, ops)
+		revision, err = b.Commit(ctx, ops)
+	}
+	if err == nil {
+		plan.fences = nil
 	}
 	return revision, err
 }

@@ -76,6 +76,7 @@ func (c Past) planShapes(ctx context.Context, b *natskv.Bucket, plan *Rollback, 
 			c.warnOfShape(key, err)
 		}
 	}
+	plan.fenceImports(shapes, now)
 	if len(firstBatch(plan.Changes)) < len(plan.Changes) {
 		plan.guard(shapes)
 	}
@@ -127,6 +128,20 @@ func (plan *Rollback) restoreSection(shape Change, was api.PastEntry) error {
 }
 
 var errShapeUnreadable = errors.New("its earlier value was purged, or cannot be read")
+
+// fenceImports makes the first transaction fail if an unfinished import writes more after the preview. The rollback would
+// otherwise remove the import's mark, but not those keys.
+func (plan *Rollback) fenceImports(shapes []Change, now []api.PastEntry) {
+	var previewed uint64
+	for i := range now {
+		previewed = max(previewed, now[i].Revision)
+	}
+	for _, shape := range shapes {
+		if keys, ok := subject.Intersect(plan.filter, fileKeys(shape.Key)); ok && keyfile.IsIncomplete(shape.Key, shape.After, keys) {
+			plan.fences = append(plan.fences, natskv.Op{Key: keys, NoPutsAfter: &previewed, CheckOnly: true, NativeCheck: true})
+		}
+	}
+}
 
 // guard plans a mark for each existing shape whose file changes, and moves all shapes to the end of the changes.
 func (plan *Rollback) guard(existing []Change) {

@@ -43,6 +43,12 @@ func TestLargeRollbackMarksTheShapeUntilItIsComplete(t *testing.T) {
 		}
 		plan, err = good.PlanRollback(b.ctx, filter)
 		b.check(err)
+		b.put("app.l.late", "from the writer of the mark")
+		if _, err = good.Roll(b.ctx, plan); err == nil {
+			t.Fatalf("%s: the rollback removed the mark, and missed a key", filter)
+		}
+		plan, err = good.PlanRollback(b.ctx, filter)
+		b.check(err)
 		_, err = good.Roll(b.ctx, plan)
 		b.check(err)
 		if got := b.current(); !maps.Equal(got, want) {
