@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -45,6 +46,8 @@ type undoWorld struct {
 	times  map[time.Time]int      // the revision at some moments
 	purged map[string]int         // the key's values up to this revision are erased
 	seen   map[string]int         // counts the cases that occurred
+
+	transactions []kvclient.SplitError // the revisions around each
 }
 
 func (w *undoWorld) must(err error) {
@@ -112,6 +115,7 @@ func (w *undoWorld) write() {
 		w.must(err)
 		_, err = w.client.Transact(ctx, "b", steps)
 		w.must(err)
+		w.beginTransaction(3)
 		w.record(first, value)
 		w.record(second, nil)
 		w.record(third, value)
@@ -191,13 +195,26 @@ func (w *undoWorld) checkAt(moment any, revision int) {
 	}
 }
 
+func (w *undoWorld) beginTransaction(writes int) {
+	w.transactions = append(w.transactions, kvclient.SplitError{Before: uint64(w.last()), After: uint64(w.last() + writes)})
+}
+
 // rollBack rolls the keys with a prefix back to a revision, in the bucket and in the model.
 func (w *undoWorld) rollBack(revision int, prefix string) {
 	past := w.past(revision)
 	plan, err := past.PlanRollback(w.Context(), prefix+">")
+	if split, ok := errors.AsType[*kvclient.SplitError](err); ok {
+		if !slices.Contains(w.transactions, *split) || revision <= int(split.Before) || revision >= int(split.After) {
+			w.Fatalf("a rollback to %d: %v; the transactions are %v", revision, err, w.transactions)
+		}
+		w.seen["split"]++
+		w.rollBack(int(split.After), prefix)
+		return
+	}
 	w.must(err)
 	_, err = past.Roll(w.Context(), plan)
 	w.must(err)
+	w.beginTransaction(len(plan.Changes))
 
 	var skipped []kvclient.SkippedKey
 	for _, key := range undoKeys {
@@ -308,7 +325,7 @@ func testUndoMatchesModel(t *testing.T, seed uint64, engine string) {
 	for at, revision := range w.times {
 		w.checkAt(at.Format(time.RFC3339Nano), revision)
 	}
-	for _, name := range []string{"snapshot", "purged", "expired", "TTL true, large false", "TTL false, large true"} {
+	for _, name := range []string{"snapshot", "split", "purged", "expired", "TTL true, large false", "TTL false, large true"} {
 		if w.seen[name] == 0 {
 			t.Errorf("the history has no case of %q: %v", name, w.seen)
 		}
