@@ -2,10 +2,11 @@
 
 /** headLength is the number of leading characters that stay visible. */
 const headLength = 6;
+/** wholeLengthMax is the length of a key that fits even on a phone. */
+const wholeLengthMax = 16;
 
 export function KeyName({ name, gone }: { name: string; gone?: boolean }) {
-  const characters = [...name];
-  const head = characters.slice(0, headLength).join("");
+  const head = name.length <= wholeLengthMax ? name : [...name].slice(0, headLength).join("");
   return (
     <span class={gone ? "key gone" : "key"} title={name}>
       {head}

@@ -114,7 +114,7 @@ export function Buckets({ onShown }: { onShown: () => void }) {
                       {late && <small class="bad">{late}</small>}
                     </td>
                     <td class="number"><Keys bucket={b} /></td>
-                    <td class="number">{size(b.info.state.bytes)}<small><Retained bucket={b} /></small></td>
+                    <td class="number">{size(b.info.state.bytes)}<small class="retained"><Retained bucket={b} /></small></td>
                     <td class="number wide">{c.max_msgs_per_subject}</td>
                     <td class="wide">{c.max_age ? span(c.max_age) : "none"}</td>
                     <td class="wide" title={leaderOf(b)}>{replicasOf(b)}</td>
