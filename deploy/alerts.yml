@@ -9,8 +9,19 @@ groups:
         annotations:
           summary: "cleat server {{ $labels.instance }} is unreachable"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatserverdown
+      # Service discovery drops the target of a pod that does not run, so "up" has no 0 for it.
+      - alert: CleatServerMissing
+        expr: max(gnatsd_varz_jetstream_meta_cluster_size{job="cleat"}) > count(up{job="cleat"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has {{ $value }} servers, but Prometheus knows fewer"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatservermissing
       - alert: CleatQuorumLost
-        expr: avg(up{job="cleat"}) <= 0.5
+        expr: >-
+          avg(up{job="cleat"}) <= 0.5
+          or (sum(up{job="cleat"}) <= max(gnatsd_varz_jetstream_meta_cluster_size{job="cleat"}) / 2
+          and min(gnatsd_healthz_status{job="cleat"}) == 1)
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -30,6 +30,46 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="CleatServerDown"}', value: 1 }
+  - name: a target has vanished
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",instance="a"}', values: '1x40' }
+      - { series: 'up{job="cleat",instance="b"}', values: '1x40' }
+      - { series: 'up{job="cleat",instance="c"}', values: '1 stale' }
+      - { series: 'gnatsd_varz_jetstream_meta_cluster_size{job="cleat",instance="a"}', values: '3x40' }
+      - { series: 'gnatsd_healthz_status{job="cleat",instance="a"}', values: '0x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatServerMissing"}', value: 1 }
+  - name: two targets have vanished
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",instance="a"}', values: '1x40' }
+      - { series: 'up{job="cleat",instance="b"}', values: '1 stale' }
+      - { series: 'up{job="cleat",instance="c"}', values: '1 stale' }
+      - { series: 'gnatsd_varz_jetstream_meta_cluster_size{job="cleat",instance="a"}', values: '3x40' }
+      - { series: 'gnatsd_healthz_status{job="cleat",instance="a"}', values: '0 1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatServerMissing"}', value: 1 }
+          - { labels: '{alertname="CleatQuorumLost"}', value: 1 }
+          - { labels: '{alertname="CleatUnhealthy"}', value: 1 }
+  - name: the target of a removed server has vanished
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",instance="a"}', values: '1x40' }
+      - { series: 'up{job="cleat",instance="b"}', values: '1x40' }
+      - { series: 'up{job="cleat",instance="c"}', values: '1 stale' }
+      - { series: 'gnatsd_varz_jetstream_meta_cluster_size{job="cleat",instance="a"}', values: '3 2x40' }
+      - { series: 'gnatsd_healthz_status{job="cleat",instance="a"}', values: '0x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
   - name: a slow server with a broken link
     interval: 30s
     input_series:
