@@ -146,3 +146,23 @@ func TestS3ProfileAndUploads(t *testing.T) {
 		}
 	}
 }
+
+func TestProbeNeedsToListAndWriteButNotToDelete(t *testing.T) {
+	for denied, passes := range map[string]bool{http.MethodGet: false, http.MethodPut: false, http.MethodDelete: true} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Query().Has("location"):
+				fmt.Fprint(w, "<LocationConstraint/>")
+			case r.Method == denied:
+				w.WriteHeader(http.StatusForbidden)
+			case r.Method == http.MethodGet:
+				fmt.Fprint(w, "<ListBucketResult/>")
+			}
+		}))
+		t.Cleanup(server.Close)
+		s := &Store{Target: must(OpenTarget("s3://bucket/prod", TargetOptions{Endpoint: server.URL, Unsigned: true}))}
+		if err := s.Probe(t.Context()); (err == nil) != passes {
+			t.Errorf("without %s: %v", denied, err)
+		}
+	}
+}
