@@ -29,6 +29,9 @@ echo 'CLEAT_KEY="secret"' >$HOSTS/$host/cleat.env
 deploy prod
 probe config
 fails 'not healthy' probe health
+sed -i s/secret/wrong/ $HOSTS/$host/cleat.env
+fails 'nothing was installed.*another key' deploy prod
+sed -i s/wrong/secret/ $HOSTS/$host/cleat.env
 `, `# An older copy is refused, even after more runs of init, and so is another cluster.
 mkdir old && cp -R prod old/
 cleat init prod --add-user shop --grant read:b

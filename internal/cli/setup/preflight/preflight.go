@@ -17,6 +17,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/node"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 // Check describes an installation.
@@ -103,6 +104,9 @@ func (c *Check) dataDir(ctx context.Context, next *config.Config) error {
 			return fmt.Errorf("the data directory is unusable: %w", err)
 		}
 		return nil
+	}
+	if errors.Is(err, disk.ErrKeyMissing) || errors.Is(err, disk.ErrKeyWrong) {
+		return err
 	}
 	if err != nil && !c.NewCluster { // The server repairs what it can, and reports the rest.
 		c.Warn(fmt.Sprintf("cannot inspect the data directory %s: %v", dir, err))
