@@ -64,7 +64,7 @@ var kinds = []struct {
 func (w *world) load() {
 	for i, kind := range kinds {
 		b := &bucket{Bucket: kv.Bucket{Name: kind.name, Engine: kind.engine, History: 1 + i%3, Replicas: 3, LeaseReads: w.leaseReads()}, seldom: kind.seldom}
-		b.MaxValueBytes, b.MaxBytes, b.Metadata = -1, -1, w.retention()
+		b.MaxValueBytes, b.MaxBytes, b.Metadata = -1, -1, w.retention(kind.engine)
 		b.history = &history{bucket: b.Name, keep: b.History, clocks: true}
 		if !w.within(healTime, "create "+b.Name, func() error {
 			_, err := w.hosts[0].call("STREAM.CREATE."+kv.StreamName(b.Name), b.StreamConfig())

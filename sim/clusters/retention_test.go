@@ -10,16 +10,21 @@ import (
 
 // In one run of three, the buckets have a retention window that is longer than the run. No fault then excuses a missing
 // revision: only a purge does. The live watchers are held to that, and so are watchers that resume after the last fault.
+// Unless resumes are strict, the expiry of a key also excuses its values, because these buckets leave no marker for it.
 
 // retentionFromSeed is the first seed after those of "make test".
 const retentionFromSeed = 125
 
-// retention returns the metadata of the run's buckets.
-func (w *world) retention() map[string]string {
+// retention returns the metadata of a bucket of the run.
+func (w *world) retention(engine string) map[string]string {
 	if w.seed < retentionFromSeed || w.seed%3 != 0 || slices.Contains(failed, w.seed) {
 		return nil
 	}
-	return map[string]string{api.MetadataRetain: "3650d"} // Clock faults move log time by up to a year.
+	metadata := map[string]string{api.MetadataRetain: "3650d"} // Clock faults move log time by up to a year.
+	if engine == "file" {
+		metadata[api.MetadataResume] = api.ResumeStrict
+	}
+	return metadata
 }
 
 func (b *bucket) retains() bool { return b.Metadata[api.MetadataRetain] != "" }
@@ -46,6 +51,8 @@ func (w *world) resume(b *bucket, last uint64) {
 
 // mayMissRetained is mayMiss for a write to a bucket with a retention window that followed the watcher's initial view.
 func (j *judge) mayMissRetained(v *watcher, w *op, later []*op, at time.Time) bool {
-	purges := func(n *op) bool { return n.marker == "PURGE" && !n.from.After(at) }
-	return w.rev <= v.resumed || w.marker == "" && (slices.ContainsFunc(later, purges) || slices.ContainsFunc(j.lost[w.key], purges))
+	strict := v.b.Metadata[api.MetadataResume] == api.ResumeStrict
+	hides := func(n *op) bool { return !n.from.After(at) && (n.marker == "PURGE" || !strict && j.h.mayExpire(n, at)) }
+	hidden := hides(w) || slices.ContainsFunc(later, hides) || slices.ContainsFunc(j.lost[w.key], hides)
+	return w.rev <= v.resumed || w.marker == "" && hidden
 }
