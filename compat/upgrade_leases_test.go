@@ -34,6 +34,9 @@ func TestRollingUpgradeWithLeases(t *testing.T) {
 	createStream(t, js, cfg)
 	_, err := nc.RequestMsg(grant, wait)
 	hadLeases := err == nil
+	release := &nats.Msg{Subject: api.Prefix + api.LockSubject + "RELEASE." + name + ".lock", Data: []byte(`{"id":"a"}`)}
+	_, err = nc.RequestMsg(release, wait)
+	hadLocks := err == nil
 	cfg.Metadata = extensionMetadata
 
 	for step, s := range servers {
@@ -50,10 +53,9 @@ func TestRollingUpgradeWithLeases(t *testing.T) {
 			continue
 		}
 		eventually(t, "the extensions are enabled", func() bool { _, err := admin.UpdateStream(testContext(t), cfg); return err == nil })
-		release := &nats.Msg{Subject: api.Prefix + api.LockSubject + "RELEASE." + name + ".lock", Data: []byte(`{"id":"a"}`)}
-		eventually(t, "lock requests are refused until the last server is upgraded", func() bool {
+		eventually(t, "lock requests are served only if every server knows them", func() bool {
 			refused := requestAPI(t, owner, release, nil)
-			if step == len(servers)-1 {
+			if hadLocks || step == len(servers)-1 {
 				return refused == nil
 			}
 			return refused != nil && refused.Is(api.ErrLockUnsupported)
@@ -66,7 +68,7 @@ func TestRollingUpgradeWithLeases(t *testing.T) {
 			must(t, err)
 			for _, op := range extensionOperations {
 				// An old server neither checks the user of a lease nor keeps locks.
-				if op.name != "lease of another user" && op.name != "lock" || step == len(servers)-1 {
+				if op.name != "lease of another user" && op.name != "lock" || hadLocks || step == len(servers)-1 {
 					t.Run(fmt.Sprintf("%d upgraded/n%d/%s", step+1, i, op.name), func(t *testing.T) { op.run(t, b) })
 				}
 			}
