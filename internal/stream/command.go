@@ -80,6 +80,8 @@ type Result struct {
 	Refused   []Refused      // members of a fast batch
 	Republish []*Republished // to be published, if the stream's configuration asks for it
 	Far       bool           // another server has told of it
+
+	lock *api.LockResponse // see Lock; it reaches other servers as JSON in Value
 }
 
 // Republished is a message to publish in the stream's account, as an effect of storing another.

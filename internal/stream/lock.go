@@ -92,13 +92,17 @@ func withSafeLocks(run applyFunc) applyFunc {
 }
 
 // Lock returns the outcome of an Acquire or a Release that was not refused.
-func (r *Result) Lock() (outcome api.LockResponse, err error) {
-	err = json.Unmarshal([]byte(r.Value), &outcome)
+func (r *Result) Lock() (api.LockResponse, error) {
+	if r.lock != nil {
+		return *r.lock, nil
+	}
+	var outcome api.LockResponse
+	err := json.Unmarshal([]byte(r.Value), &outcome)
 	return outcome, err
 }
 
 func (a *apply) reportLock(r *Result, status api.LockStatus) {
-	r.Value = string(appendJSON(nil, &api.LockResponse{LockStatus: status, Epoch: a.epoch().ID}))
+	r.lock = &api.LockResponse{LockStatus: status, Epoch: a.epoch().ID}
 }
 
 var errTooManyWaiters = api.ErrLockLimit.With(fmt.Sprintf("a lock has at most %d waiters", api.LockWaitersMax))

@@ -84,12 +84,10 @@ func (a *apply) retireID(subj, id string) {
 // crowded reports whether released locks must go before they are due: there are too many, or the bucket is three quarters
 // full.
 func (t *LockTable) crowded(cfg *api.StreamConfig, r storage.Reader) bool {
-	if t.released.size() == 0 {
-		return false
-	}
-	st := r.State()
-	return t.released.size() > releasedKeysMax ||
-		cfg.MaxBytes > 0 && st.Bytes > uint64(cfg.MaxBytes)/4*3 || cfg.MaxMsgs > 0 && st.Msgs > uint64(cfg.MaxMsgs)/4*3
+	n := t.released.size()
+	return n > releasedKeysMax ||
+		n > 0 && cfg.MaxBytes > 0 && r.State().Bytes > uint64(cfg.MaxBytes)/4*3 ||
+		n > 0 && cfg.MaxMsgs > 0 && r.State().Msgs > uint64(cfg.MaxMsgs)/4*3
 }
 
 // NeedsLockSweep reports whether a KindLockSweep command would have an effect at a log time. Any goroutine may call it.

@@ -49,7 +49,11 @@ func AppendResult(b []byte, r *Result) []byte {
 	if len(r.Republish) > 1 {
 		flags |= resultMore
 	}
-	if r.Value != "" {
+	value := r.Value
+	if r.lock != nil {
+		value = string(appendJSON(nil, r.lock))
+	}
+	if value != "" {
 		flags |= resultValue
 	}
 	if r.Rest != nil {
@@ -73,8 +77,8 @@ func AppendResult(b []byte, r *Result) []byte {
 		b = fields.AppendBytes(b, p.Header)
 		b = fields.AppendBytes(b, p.Data)
 	}
-	if r.Value != "" {
-		b = fields.AppendBytes(b, r.Value)
+	if value != "" {
+		b = fields.AppendBytes(b, value)
 	}
 	if r.Rest != nil {
 		b = fields.AppendBytes(b, EncodePurge(r.Rest))
