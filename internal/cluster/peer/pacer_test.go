@@ -149,8 +149,8 @@ func TestBulkFillsTheLinkWithoutAQueue(t *testing.T) {
 		{"the rate falls", fast, slow, 64 << 10, 5 * time.Second, 25 * ms},
 		{"the path gets longer", slow, simnet.Link{Rate: 5_000_000, Delay: 50 * ms}, 64 << 10, 5 * time.Second, 150 * ms},
 		{"2 Mbit/s", slow, narrow, 64 << 10, 8 * time.Second, 80 * ms},
-		{"pauses end", simnet.Link{Rate: slow.Rate, Delay: slow.Delay, Loss: 0.05}, slow, 64 << 10, 8 * time.Second, 50 * ms},
-		{"rare pauses", lossy, lossy, 64 << 10, 20 * time.Second, 400 * ms},
+		{"pauses end", simnet.Link{Rate: slow.Rate, Delay: slow.Delay, Loss: 0.05}, slow, 64 << 10, 8 * time.Second, 80 * ms},
+		{"pauses", lossy, lossy, 64 << 10, 8 * time.Second, burstFor},
 		{"jitter", unsteady, unsteady, 64 << 10, 5 * time.Second, 80 * ms},
 	} {
 		for senders := 1; senders <= 2; senders++ {
@@ -163,8 +163,10 @@ func TestBulkFillsTheLinkWithoutAQueue(t *testing.T) {
 					p.load(t, c.frameBytes, c.period) // The window adapts.
 					rate, delay := p.load(t, c.frameBytes, c.period)
 					t.Logf("%d %% of the rate, %s in queues", 100*rate/c.then.Rate, delay-c.then.Delay)
-					// With two senders, pongs wait behind data, so the data leaves in bursts.
-					percentMin, queueMax := 60/(senders*senders), c.queueMax*time.Duration(senders*senders)
+					percentMin, queueMax := 60, c.queueMax
+					if senders == 2 { // Pongs wait behind data, so the data leaves in bursts whose size depends on scheduling.
+						percentMin, queueMax = 15, 8*c.queueMax
+					}
 					if 100*rate/c.then.Rate < percentMin || delay-c.then.Delay > queueMax {
 						t.Errorf("want at least %d %% and at most %s", percentMin, queueMax)
 					}

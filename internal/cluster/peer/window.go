@@ -153,7 +153,8 @@ func (w *window) observe(p probe, arrived time.Duration, confirmed int64, b *bur
 		w.jitter += (min(both, outlier) - w.jitter) / 8
 		w.lowest = 0
 	}
-	b.add(arrived, confirmed, max(queueTarget, w.roundTrip.delay/burstFactor))
+	// A steady flow sets a floor below what a long link holds, so it cannot keep an overestimated round trip in place.
+	b.add(arrived, confirmed, max(queueTarget, w.roundTrip.delay/(burstFactor+2)))
 	if p.load == 0 {
 		return
 	}
@@ -177,10 +178,17 @@ func (w *window) observe(p probe, arrived time.Duration, confirmed int64, b *bur
 			w.shrink(now, rtt-queue, target/2)
 		}
 	}
+	w.applyFloor(now, both, b.bytes)
+}
+
+// applyFloor keeps the window open for a burst that arrived late by the given time. A burst that is later than
+// burstFor sets no floor, so a floor cannot sustain a queue of that length.
+func (w *window) applyFloor(now, late time.Duration, burstBytes int64) {
 	if now-w.floorAt > burstFor {
 		w.floor = 0
 	}
-	if floor := min(burstFactor*b.bytes, windowMax); floor >= w.floor && (both >= pauseFrom || w.roundTrip.delay >= longFrom) {
+	floor := min(burstFactor*burstBytes, windowMax)
+	if floor >= w.floor && late < burstFor && (late >= pauseFrom || w.roundTrip.delay >= longFrom) {
 		w.floor, w.floorAt = floor, now
 	}
 	w.bytes.Store(max(w.size(), w.floor))
