@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/lockledger"
 	"github.com/cleatkv/cleat/test/process"
 	"github.com/cleatkv/cleat/test/wait"
 )
@@ -149,6 +150,10 @@ func TestOverload(t *testing.T) {
 	c.Cluster = process.Start(t, process.Options{Servers: 5})
 	c.createBuckets(t)
 	clients, replicas := c.startClients(t, 0), c.replicas(t)
+	locks := lockledger.New(t, c.Env(process.App), "jobs")
+	locks.Add(lockledger.Contender{Form: lockledger.Library, Key: "contended", TTL: 10 * time.Second, Hold: 5 * time.Second})
+	locks.Add(lockledger.Contender{Form: lockledger.Command, Key: "contended", TTL: 10 * time.Second, Hold: 5 * time.Second})
+	locks.AwaitTurns()
 	var busy []*process.Program
 	for range *hogs {
 		busy = append(busy, process.Background(t, exec.Command("sh", "-c", "while :; do :; done")))
@@ -158,7 +163,8 @@ func TestOverload(t *testing.T) {
 		p.Kill()
 	}
 	wait.For(t, "the clients", clients.current)
-	if lost := clients.lostLocks(t); lost > 0 {
+	locks.AwaitTurns()
+	if lost := clients.lostLocks(t) + locks.Finish().Lost; lost > 0 {
 		t.Errorf("%d locks lost", lost)
 	}
 	check(t, c.checkUnmoved(t, clients, replicas))
