@@ -176,8 +176,11 @@ func startRequester(t *testing.T, s *process.Server) *requester {
 	r := &requester{js: connect(t, s)}
 	var buckets []jetstream.KeyValue
 	for _, name := range []string{"events", "orders"} {
-		kv, err := r.js.KeyValue(t.Context(), name)
-		check(t, err)
+		var kv jetstream.KeyValue
+		wait.For(t, "bucket "+name, func() (err error) {
+			kv, err = r.js.KeyValue(t.Context(), name)
+			return err
+		})
 		buckets = append(buckets, kv)
 	}
 	fails := func(kv jetstream.KeyValue) bool {
