@@ -1,0 +1,48 @@
+package hosts
+
+import (
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+var unitBlock = regexp.MustCompile("(?ms)^```ini\n# (\\S+)\n(.*?)^```$")
+
+// The unit of files.md configures a real Prometheus, on a host that is not a server.
+func TestFileDelivery(t *testing.T) {
+	const host = "n9"
+	s := newSite(t)
+	s.provision(currentVersion, "ws", "n1", "n2", "n3", host)
+	s.follow("Configure and start the servers")
+	for _, program := range []string{"prometheus", "promtool"} {
+		path, err := exec.LookPath(program)
+		s.must(err)
+		s.output(exec.Command("cp", path, s.shared(program)))
+	}
+	s.run(host, `install /share/prometheus /share/promtool /usr/bin; mkdir /etc/prometheus; echo '{}' >/etc/prometheus/prometheus.yml
+		printf '%s\n' '[Service]' DynamicUser=true 'ExecReload=kill -HUP $MAINPID' \
+			'ExecStart=prometheus --config.file /etc/prometheus/prometheus.yml --storage.tsdb.path /tmp/data' \
+			'[Install]' WantedBy=multi-user.target >/etc/systemd/system/prometheus.service
+		systemctl enable --now prometheus`)
+	s.run("ws", `echo 'global: {scrape_interval: 41s}' >prom.yml; cleat kv add fleet; cleat kv import fleet prom.yml --prefix prom --nested --force`)
+
+	section := s.section("files.md", "systemd")
+	s.run("ws", strings.ReplaceAll(commandBlock.FindStringSubmatch(section)[1], "web1", host))
+	unit := unitBlock.FindStringSubmatch(section)
+	s.must(os.WriteFile(s.shared("unit"), []byte(unit[2]), 0o644))
+	// The drop-in hides the workstation's files, which a real host lacks.
+	s.run(host, "unit="+unit[1]+`; cp /share/unit $unit; mkdir $unit.d; printf '[Service]\nInaccessiblePaths=/share\n' >$unit.d/test.conf
+		systemctl enable --now ${unit##*/}`)
+	const loaded = "curl -s localhost:9090/api/v1/status/config | grep "
+	s.await(host, loaded+"41s")
+	s.refused("cleat kv put fleet prom.global.scrape_interval 1s --context prod/contexts/fleet.json", "ermission")
+
+	s.run("ws", "cleat kv put fleet prom.global.scrape_interval never")
+	s.await(host, "journalctl --unit prometheus-config | grep 'not a valid duration'")
+	s.control("reboot", host)
+	s.await(host, loaded+"41s")
+	s.run("ws", "cleat kv put fleet prom.global.scrape_interval 42s")
+	s.await(host, loaded+"42s")
+}
