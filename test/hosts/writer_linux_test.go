@@ -1,7 +1,6 @@
 package hosts
 
 import (
-	"context"
 	"crypto/x509"
 	"fmt"
 	"net"
@@ -93,24 +92,8 @@ func (w *writer) check() {
 	began := time.Now()
 	var stored []ledger.Record
 	wait.For(w, "the bucket's contents", func() (err error) {
-		stored, err = w.read()
+		stored, err = ledger.Read(w.Context(), w.bucket)
 		return err
 	})
 	w.must(w.ledger.Check(stored, began))
-}
-
-func (w *writer) read() (stored []ledger.Record, err error) {
-	ctx, cancel := context.WithTimeout(w.Context(), 20*time.Second)
-	defer cancel()
-	watch, err := w.bucket.WatchAll(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for e := range watch.Updates() {
-		if e == nil {
-			return stored, nil
-		}
-		stored = append(stored, ledger.Record{Revision: e.Revision(), Key: e.Key(), Value: string(e.Value())})
-	}
-	return nil, fmt.Errorf("the watch ended after %d keys", len(stored))
 }
