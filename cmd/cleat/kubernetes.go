@@ -17,7 +17,8 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
-// newKubernetesCommand has the commands behind the apply.sh of `cleat init --kubernetes`.
+// newKubernetesCommand has the commands behind the apply.sh of `cleat init --kubernetes`. Scripts and images
+// outlive the version that wrote them, so these flags and outputs must stay.
 func newKubernetesCommand() *cobra.Command {
 	cmd := cli.Group(&cobra.Command{Use: "kubernetes", Short: "Commands of a generated apply.sh", Hidden: true, Annotations: offline})
 	cmd.AddCommand(newKubernetesApplyCommand(), newVolumeCommand())
@@ -62,6 +63,7 @@ surplus servers. It succeeds when every pod runs what was applied, and is safe t
 	f.BoolVar(&o.Restart, "restart", false, "restart the servers even if nothing has changed")
 	f.BoolVar(&o.Overwrite, "overwrite", false, "apply even if this directory does not descend from the installed one")
 	f.BoolVar(&o.OtherCluster, "other-cluster", false, "move to another Kubernetes cluster than the one that this directory first used")
+	f.BoolVar(&o.IgnoreBackup, "ignore-backup", false, "succeed even if the backup does not work")
 	f.StringVar(&o.Recover, "recover", "", "after the loss of most volumes, preview a recovery from the volume of `POD`")
 	f.BoolVar(&o.AcceptLoss, "i-accept-loss", false, "with --recover: copy the volume, recover, and discard what only the others had")
 	f.Int32Var(&seconds, "timeout", 300, "the limit of each wait, in `SECONDS`")

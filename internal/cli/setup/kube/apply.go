@@ -24,6 +24,7 @@ type Options struct {
 	Restart      bool
 	Overwrite    bool
 	OtherCluster bool
+	IgnoreBackup bool
 	Recover      string // the pod whose volume has survived
 	AcceptLoss   bool
 	Timeout      time.Duration // of each wait
@@ -65,7 +66,7 @@ func (a *applier) say(format string, args ...any) { fmt.Fprintf(a.out, format+"\
 
 // updateBackup waits until the backup's pods run what was applied.
 func (a *applier) updateBackup(ctx context.Context) error {
-	if a.want.backup == nil {
+	if a.want.backup == nil || a.IgnoreBackup {
 		return nil
 	}
 	name := nameOf(a.want.backup)
@@ -155,8 +156,11 @@ func (a *applier) layoutWarnings(s state) (all []string) {
 	return all
 }
 
-// prune deletes the Secrets of removed users, and earlier versions of the servers' files.
+// prune deletes the Secrets of removed users, earlier versions of the servers' files, and the tasks of killed runs.
 func (a *applier) prune(ctx context.Context) error {
+	if err := a.deletePods(ctx, a.selector(componentLabel, "task")); err != nil {
+		return err
+	}
 	items, err := a.list(ctx, "secrets,configmaps", a.selector(managerLabel, manager))
 	var unused []string
 	for _, o := range items {

@@ -133,7 +133,7 @@ func (f *fake) kubectl(_ context.Context, stdin []byte, args ...string) ([]byte,
 		return json.Marshal(manifest{"items": f.objects()})
 	case is("get pod c-task"):
 		return []byte(`{"status": {"containerStatuses": [{"name": "cleat", "state": {"terminated": {}}}]}}`), nil
-	case is("create"), is("logs"), is("delete pod c-task"), is("get secrets"), slices.Contains(args, "--dry-run=server"):
+	case is("create"), is("logs"), is("delete pod c-task"), line == "delete pod", is("get secrets"), slices.Contains(args, "--dry-run=server"):
 	case is("apply"):
 		return nil, f.update(stdin)
 	case is("patch"):

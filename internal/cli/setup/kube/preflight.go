@@ -79,7 +79,7 @@ func (a *applier) checkDescent(ctx context.Context) error {
 	}
 	if id := installed.Data["id"]; installed.exists() && !a.Overwrite && !setup.Descends(a.IDs, id) {
 		return fmt.Errorf("this directory is outdated: the cluster has files from a later or different run of cleat init (%s). "+
-			"Repeat your change in the current copy. If that is lost, add --overwrite", id)
+			"Repeat your change in the current copy. If that is lost, see docs/kubernetes.md, which uses --overwrite", id)
 	}
 	return nil
 }
@@ -141,8 +141,9 @@ func (a *applier) tryBackup(ctx context.Context) error {
 	if err := a.get(ctx, &live, "deployment", nameOf(a.want.backup)); err != nil {
 		return err
 	}
-	if !forbidden(failure) && !reflect.DeepEqual(containerOf(live)["envFrom"], containerOf(a.want.backup)["envFrom"]) {
-		return fmt.Errorf("no server was changed, because the new backup target does not work: %w", failure)
+	changed := !reflect.DeepEqual(containerOf(live)["envFrom"], containerOf(a.want.backup)["envFrom"])
+	if changed && !forbidden(failure) && !a.IgnoreBackup {
+		return fmt.Errorf("no server was changed, because the new backup target does not work: %w; to continue anyway, add --ignore-backup", failure)
 	}
 	a.say("Warning: the check of the backup target failed: %v", failure)
 	return nil

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -55,6 +56,9 @@ func (a *applier) stopServers(ctx context.Context) error {
 	})
 }
 
+// previewAdvice matches the end of a preview, which is meant for an operator on a host.
+var previewAdvice = regexp.MustCompile(`\ncleat: error: nothing was changed\n.*\n.*$`)
+
 // recoverVolume previews every volume that has data. It recovers only if the survivor's is the only one, because
 // servers on the others could continue the old cluster.
 func (a *applier) recoverVolume(ctx context.Context, s state, survivor int) error {
@@ -82,7 +86,7 @@ func (a *applier) recoverVolume(ctx context.Context, s state, survivor int) erro
 				a.say("Warning: cannot preview the volume of %s: %v", a.pod(i), err)
 				continue
 			}
-			a.say("%s", out)
+			a.say("%s", previewAdvice.ReplaceAllString(out, ""))
 		}
 	}
 	if len(others) > 0 {

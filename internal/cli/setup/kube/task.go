@@ -50,7 +50,7 @@ func (t task) manifest(name string) manifest {
 
 	// The pod must fit beside the servers.
 	if t.data == "" {
-		container["resources"] = manifest{"requests": manifest{"cpu": "10m", "memory": "64Mi"}, "limits": field[manifest](container, "resources", "limits")}
+		container["resources"] = manifest{"requests": manifest{"cpu": "50m", "memory": "64Mi"}, "limits": field[manifest](container, "resources", "limits")}
 	}
 	delete(spec, "topologySpreadConstraints")
 	spec["affinity"] = manifest{"nodeAffinity": field[manifest](spec, "affinity", "nodeAffinity")}
