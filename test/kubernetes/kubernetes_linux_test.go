@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/test/effort"
 )
 
-var pauseMax = flag.Duration("pause", 5*time.Second, "the longest pause of writes to accept while a majority runs")
+var pauseMax = flag.Duration("pause", 3*time.Second, "the longest pause of writes to accept while a majority runs")
 
 const (
 	servers = "-n kv -l app.kubernetes.io/component=server"
@@ -41,6 +41,7 @@ func TestPage(t *testing.T) {
 		{"replace a volume", true, func(s *site) { s.follow("Replace a volume") }},
 		{"delete all pods", false, (*site).deleteAllPods},
 		{"scale to one", false, (*site).scaleToOne},
+		{"lose prod", false, (*site).loseDirectory},
 		{"lose two volumes", false, (*site).loseTwoVolumes},
 		{"lose all volumes", false, (*site).loseAllVolumes},
 	} {
@@ -189,6 +190,20 @@ func (s *site) scaleToOne() {
 	s.awaitReady(0)
 	s.refused("prod/apply.sh --recover cleat-prod-0 --i-accept-loss", "other claims have data")
 	s.run("prod/apply.sh")
+}
+
+func (s *site) loseDirectory() {
+	s.run(`prod/apply.sh; rm -r prod; mkdir -p prod/passwords
+		key() { kubectl -n kv get $1 -o "jsonpath={.data.$2}" | base64 -d; }
+		for secret in $(kubectl -n kv get secrets -o name); do
+			case $secret in
+			*-server-*) key $secret 'users\.conf' >prod/users.conf ;;
+			*-user-*) key $secret password >prod/passwords/$(key $secret user) ;;
+			esac
+		done`)
+	first, _, _ := strings.Cut(s.blocks("Install")[0].text, "\nprod/apply.sh")
+	s.run(first + " --image cleat:0.7.0; kubectl -n cleat-test apply -f prod/kubernetes/secrets/user-app.yaml")
+	s.follow("If prod/ is lost")
 }
 
 // The second volume goes after the first pod has stopped, so the survivor has every acknowledged write.
