@@ -110,3 +110,25 @@ func TestHandoverPrefersANearServer(t *testing.T) {
 		})
 	}
 }
+
+func TestLoadedLeaderLeavesBadLinks(t *testing.T) {
+	for name, harm := range map[string]func(leader, other *host){
+		"cut":   func(leader, other *host) { leader.cutTo(other); other.cutTo(leader) },
+		"lossy": func(leader, _ *host) { leader.changeLinks(func(l *simnet.Link) { l.Loss = 0.2 }) },
+		"lossy and narrow": func(leader, _ *host) {
+			leader.changeLinks(func(l *simnet.Link) { l.Loss, l.Rate = 0.2, 1_250_000 })
+		},
+	} {
+		loaded(t, func(t *testing.T, w *world, b *bucket, hosts []*host) {
+			began := time.Now()
+			harm(hosts[0], hosts[1])
+			w.within(grayTime, name+": another server leads", func() error {
+				if !hosts[1].leads(b) && !hosts[2].leads(b) {
+					return errUnknown
+				}
+				return nil
+			})
+			t.Logf("%s: the leader moved after %s", name, time.Since(began))
+		})
+	}
+}
