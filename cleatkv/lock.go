@@ -24,8 +24,9 @@ type Lock struct {
 // reentrant: each call is a contender of its own, also within one goroutine. If ctx ends first, the call gives up its
 // place in the queue.
 //
-// A lock needs a key of its own, and never replaces data. If the key has held a value that does not expire for about
-// five seconds, the call fails with [ErrConflict].
+// A lock needs a key of its own, and never replaces data. While the key holds data, the call waits until the deadline
+// of ctx. Its error then says so, and matches both [ErrConflict] and the error of ctx. Without a deadline, the call fails
+// with [ErrConflict] after about five seconds, unless the data expires.
 func (b *Bucket) Lock(ctx context.Context, key string, options ...HoldOption) (*Lock, error) {
 	return b.acquire(ctx, key, processName(), lock.Forever, options)
 }

@@ -3,6 +3,7 @@ package cleatkv_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -58,10 +59,42 @@ func TestLateAcquireDoesNotTakeTheLock(t *testing.T) {
 	}
 }
 
+// withoutDeadline returns a context that ends with the rig's, but reports no deadline.
+func (r *rig) withoutDeadline() context.Context {
+	ctx, cancel := context.WithCancel(r.Context())
+	context.AfterFunc(r.ctx, cancel)
+	return ctx
+}
+
+func TestLockWaitsForDataUntilItsDeadline(t *testing.T) {
+	bothWays(t, func(r *rig) {
+		r.put("order", "paid")
+		patient := make(chan error, 1)
+		go func() {
+			held, err := r.b.Campaign(r.ctx, "order", "host-a")
+			if err == nil {
+				err = held.Unlock()
+			}
+			patient <- err
+		}()
+		ctx, cancel := context.WithTimeout(r.ctx, 9*time.Second) // A call without a deadline has failed by then.
+		defer cancel()
+		err := errorOf(r.b.Lock(ctx, "order"))
+		r.is(err, cleatkv.ErrConflict)
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), api.LockHintOccupied) {
+			r.Errorf("got error %q, want the deadline and the advice for a key that holds data", err)
+		}
+		check(r.kv.Delete(r.ctx, "order"))
+		if err := <-patient; err != nil {
+			r.Errorf("the candidate did not outwait the data: %v", err)
+		}
+	})
+}
+
 func TestQueuedContenderLearnsThatTheKeyHoldsData(t *testing.T) {
 	bothWays(t, func(r *rig) {
 		held, queued := must(r.b.Lock(r.ctx, "order", forever)), make(chan error)
-		go func() { queued <- errorOf(r.b.Lock(r.ctx, "order", forever)) }()
+		go func() { queued <- errorOf(r.b.Lock(r.withoutDeadline(), "order", forever)) }()
 		r.awaitWaiters(1)
 		r.put("order", "paid")
 		<-held.Context().Done()
@@ -79,5 +112,5 @@ func TestQueuedContenderLearnsThatTheKeyHoldsData(t *testing.T) {
 func TestLockWaitsForAValueThatExpires(t *testing.T) {
 	r := newRig(t, "", jetstream.KeyValueConfig{LimitMarkerTTL: time.Minute})
 	must(r.kv.Create(r.ctx, "lock", nil, jetstream.KeyTTL(8*time.Second)))
-	check(must(r.b.Lock(r.ctx, "lock")).Unlock())
+	check(must(r.b.Lock(r.withoutDeadline(), "lock")).Unlock())
 }

@@ -23,8 +23,8 @@ const (
 
 	retryPause = 100 * time.Millisecond
 
-	// dataWait is how long a call without Options.Notify waits while the lock's key holds data. Only an error can tell its
-	// caller, but a brief value may be the lock of a program that creates and deletes the key itself.
+	// dataWait is how long a call with neither a deadline nor Options.Notify waits while the lock's key holds data. Only an
+	// error can tell its caller, but a brief value may be the lock of a program that creates and deletes the key itself.
 	dataWait = 5 * time.Second
 
 	occupiedByData = "occupied by a value that is not a lock (" + api.LockHintOccupied + ")"
@@ -161,9 +161,10 @@ func (c *call) announce(data bool, holder func() string) {
 	c.announced = true
 }
 
-// blockedByData reports whether the call has waited for dataWait.
-func (c *call) blockedByData() bool {
-	return c.Notify == nil && !c.dataSince.IsZero() && time.Since(c.dataSince) >= dataWait
+// blockedByData reports whether the call has waited for dataWait, and has no other way to report the data.
+func (c *call) blockedByData(ctx context.Context) bool {
+	_, hasDeadline := ctx.Deadline()
+	return !hasDeadline && c.Notify == nil && !c.dataSince.IsZero() && time.Since(c.dataSince) >= dataWait
 }
 
 // isData reports whether an entry is a value that no lock has written.

@@ -122,7 +122,7 @@ func (c *contender) wait(ctx context.Context) error {
 			wake = time.Now().Add(retryPause)
 		case c.interrupted: // The keys may be from a new epoch.
 			wake = time.Now().Add(retryPause)
-		case expired && !c.abandoned(), c.blockedByData() && isLastingData(c.bucket, c.value.Entry):
+		case expired && !c.abandoned(), c.blockedByData(ctx) && isLastingData(c.bucket, c.value.Entry):
 			return ErrHeld.Errorf("%s is %s", c.name(), c.holder())
 		default:
 			c.announce(isData(c.value.Entry), c.holder)

@@ -161,7 +161,7 @@ func (t *ticket) await(ctx context.Context) (*Lock, error) {
 			t.warn(s.failure)
 		default:
 			t.announce(s.Reason == api.LockReasonOccupied, func() string { return t.holder(ctx) })
-			if t.blockedByData() && t.dataStays(ctx) {
+			if t.blockedByData(ctx) && t.dataStays(ctx) {
 				return nil, ErrHeld
 			}
 		}
