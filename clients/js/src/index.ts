@@ -19,6 +19,7 @@ export interface LockOptions {
 
 const timerMax = 2 ** 31 - 1; // A longer timer would fire at once.
 const wrongRevision = 10071;
+const incompleteBatch = 10176;
 
 /** A holder gives up after this part of the TTL, which leaves the rest for its work to stop. */
 const validPart = 0.75;
@@ -53,7 +54,7 @@ class Lock {
 
   /** put writes another key of the bucket only if the lock still has this token, and returns the new revision. */
   async put(key: string, value: string | Uint8Array): Promise<number> {
-    const { nc, bucket, subject: lockSubject, ttl } = this.#contender;
+    const { nc, bucket, name, subject: lockSubject, ttl } = this.#contender;
     const subject = keySubject(bucket, key);
     if (subject === lockSubject) throw new LockError("invalid", `cannot write ${key}: it is the lock's own key; keep data in another`);
     this.signal.throwIfAborted();
@@ -70,6 +71,9 @@ class Lock {
     if (reply.error?.err_code === wrongRevision) {
       this.#end("its key was changed");
       this.signal.throwIfAborted();
+    }
+    if (reply.error?.err_code === incompleteBatch) {
+      throw new LockError("refused", `cannot write ${key}: the token check was lost, or the user may not read ${name}`);
     }
     if (reply.error) throw new LockError("refused", `cannot write ${key}: ${reply.error.description}`);
     return reply.seq;

@@ -57,6 +57,12 @@ describe("locks", { concurrency: true, timeout: 60_000 }, () => {
     assert.deepEqual([await get("order"), await get("fenced")], ["paid", ""]);
   });
 
+  it("name the access that a fenced write lacks", async () => {
+    const writer = await login("writer");
+    const write = withLock(writer, "js", "unreadable", (held) => held.put("k", "v"), long);
+    await assert.rejects(write, { code: "refused", message: /may not read js > unreadable/ }).finally(() => writer.close());
+  });
+
   it("signal a forced release", () => assert.rejects(withLock(nc, "js", "forced", (held) => {
     nc.publish("$JS.API.CLEAT.LOCK.RELEASE.js.forced", JSON.stringify({ force: true, token: held.token }), { reply: "_INBOX.unused" });
     return once(held.signal, "abort");

@@ -64,6 +64,16 @@ class LockTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await self.get("count"), b"20")
         self.assertEqual(tokens, sorted(set(tokens)))
 
+    async def test_concurrent_fenced_writes(self):
+        async with lock(self.nc, "py", "bulk", ttl=LONG) as held:
+            revisions = await asyncio.gather(*(held.put(f"item.{i}", "v") for i in range(200)))
+        self.assertEqual(len(set(revisions)), 200)
+
+    async def test_fenced_write_names_the_missing_access(self):
+        async with lock(await self.login("writer"), "py", "unreadable", ttl=LONG) as held:
+            with self.assertRaisesRegex(LockError, "may not read py > unreadable"):
+                await held.put("k", "v")
+
     async def test_giving_up_leaves_nothing_behind(self):
         async with try_lock(self.nc, "py", "taken", ttl=LONG, value="host-a") as held:
             self.assertEqual(await self.get("taken"), b"host-a")

@@ -11,6 +11,7 @@ from ._contender import Connection, Contender, Grant, error_code, key_subject, r
 from ._errors import LockError, LockLost, LockTimeout, OutcomeUnknown
 
 WRONG_REVISION = 10071
+INCOMPLETE_BATCH = 10176
 VALUE_BYTES_MAX = 4096
 
 # A holder gives up after this part of the TTL, which leaves the rest for its work to stop.
@@ -53,14 +54,21 @@ class Lock:
             "Nats-Expected-Last-Subject-Sequence": str(self.token),
         }
         commit = {"Nats-Batch-Id": batch, "Nats-Batch-Sequence": "2", "Nats-Batch-Commit": "1"}
-        try:
+
+        # One task sends both messages, because the server limits the batches that are open at the same time.
+        async def send() -> object:
             await c.nc.publish(c.subject, b"", headers=check)
-            reply = await reply_to(c.nc.request(subject, data, timeout=min(c.ttl, 30), headers=commit))
+            return await c.nc.request(subject, data, timeout=min(c.ttl, 30), headers=commit)
+
+        try:
+            reply = await reply_to(send())
         except Exception as error:
             raise OutcomeUnknown(f"the write of {key} was not confirmed: {error!r}") from error
         if error_code(reply) == WRONG_REVISION:
             self._lose("its key was changed")
             raise self._loss()
+        if error_code(reply) == INCOMPLETE_BATCH:
+            raise LockError(f"cannot write {key}: the token check was lost, or the user may not read {c.name}")
         if "error" in reply:
             raise LockError(f"cannot write {key}: {reply['error']['description']}")
         return int(reply["seq"])
