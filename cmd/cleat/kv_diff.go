@@ -148,6 +148,17 @@ func nestedSides(r *export.Renderer, bucket, file keyfile.Keys) (before, after k
 		return f.Keys
 	}
 	a, b, own := exported(bucket), exported(file), keyfile.Join(r.Prefix, keyfile.ShapeKey)
+	covering := bucket.Covering(keyfile.Join(r.Prefix, ">"))
+	// A shape without any quotes may come from an import of this very file by 0.6, so they do not count as drift.
+	if stored := keyfile.SectionOf(covering, bucket[covering], r.Prefix); stored != nil && bytes.Equal(stored, keyfile.WithoutQuotes(stored)) {
+		quoted := b[own]
+		file = maps.Clone(file)
+		file[own] = keyfile.WithoutQuotes(file[own])
+		b = exported(file)
+		if !bytes.Equal(b[own], quoted) {
+			note("warning: the quotes of placeholders are not compared, because " + covering + " records none; import the file again to keep them")
+		}
+	}
 	if a != nil && maps.EqualFunc(a, b, bytes.Equal) {
 		return keyfile.Keys{}, keyfile.Keys{}
 	}
@@ -155,7 +166,7 @@ func nestedSides(r *export.Renderer, bucket, file keyfile.Keys) (before, after k
 	after, err := file.PlaceShape(r.Prefix, bucket.Shapes())
 	if err != nil { // An import would give the section a shape of its own.
 		after = maps.Clone(file)
-		delete(before, bucket.Covering(keyfile.Join(r.Prefix, ">")))
+		delete(before, covering)
 	}
 	same := func(key string, _ []byte) bool {
 		if keyfile.IsShapeKey(key) {

@@ -104,6 +104,24 @@ func parseShape(data []byte) (*storedShape, error) {
 	return &s, nil
 }
 
+// WithoutQuotes returns a shape as 0.6 wrote it, which did not record the quotes of placeholders. It returns nil if
+// value is not a shape.
+func WithoutQuotes(value []byte) []byte {
+	s, err := parseShape(value)
+	if err != nil {
+		return nil
+	}
+	s.dropQuotes()
+	return encodeShape(&s.node, s.Incomplete)
+}
+
+func (n *node) dropQuotes() {
+	n.Quote, n.NameQuote = "", ""
+	for _, item := range n.Items {
+		item.dropQuotes()
+	}
+}
+
 // Outline returns a shape as text with one line for each value, or nil if key is not that of a valid shape.
 func Outline(key string, value []byte) []byte {
 	if !IsShapeKey(key) {
