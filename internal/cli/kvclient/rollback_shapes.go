@@ -57,16 +57,19 @@ func (c Past) planShapes(ctx context.Context, b *natskv.Bucket, plan *Rollback, 
 			shapes = append(shapes, Change{Key: e.Key, Before: c.entry(e), After: e.Value})
 		}
 	}
+	readable := plan.filter
 	for _, key := range keyfile.ShapeKeysAbove(plan.filter) {
 		is, err := b.Newest(ctx, key)
 		if natskv.Denied(err) {
-			if len(shapes) == 0 && len(plan.Changes) > 0 {
+			c.Tolerate(api.ReadAtSubject) // The user may read a shape key without the other keys beside it.
+			if len(shapes) == 0 && len(plan.Changes) > 0 && changedWithOthers(ctx, b, readable, newest(then.Entries).Revision) {
 				c.warn(fmt.Sprintf("the user may not read %s; if these keys belong to a nested file, its types and names are not rolled back", key))
 			}
 			break
 		} else if err != nil {
 			return Explain(err, c.Bucket, key)
 		}
+		readable = fileKeys(key)
 		shape := Change{Key: key}
 		if is.Exists() {
 			shape.Before, shape.After = newEntry(b.Name, is), is.Value
@@ -81,6 +84,33 @@ func (c Past) planShapes(ctx context.Context, b *natskv.Bucket, plan *Rollback, 
 		plan.guard(shapes)
 	}
 	return nil
+}
+
+// changedWithOthers reports whether a transaction after a revision may have written keys of a filter together with other
+// keys. That is all that a user who may not read a shape can see of an import that changed it.
+func changedWithOthers(ctx context.Context, b *natskv.Bucket, filter string, after uint64) bool {
+	open := map[uint64]uint64{} // how many members were seen, by the transaction's first revision
+	req := api.ReadAtRequest{Changes: &api.RevisionRange{From: after + 1}, NoValues: true}
+	_, err := b.Changes(ctx, filter, req, func(e *api.PastEntry) error {
+		if t := e.Transaction; t.From > after {
+			open[t.From]++
+			if t.From+open[t.From]-1 == t.To {
+				delete(open, t.From)
+			}
+		}
+		return nil
+	})
+	return err != nil || len(open) > 0
+}
+
+// newest returns the entry with the highest revision, or the zero value.
+func newest(entries []api.PastEntry) (last api.PastEntry) {
+	for i := range entries {
+		if entries[i].Revision > last.Revision {
+			last = entries[i]
+		}
+	}
+	return last
 }
 
 func (c Past) warnOfShape(key string, cause error) {
@@ -132,10 +162,7 @@ var errShapeUnreadable = errors.New("its earlier value was purged, or cannot be 
 // fenceImports makes the first transaction fail if an unfinished import writes more after the preview. The rollback would
 // otherwise remove the import's mark, but not those keys.
 func (plan *Rollback) fenceImports(shapes []Change, now []api.PastEntry) {
-	var previewed uint64
-	for i := range now {
-		previewed = max(previewed, now[i].Revision)
-	}
+	previewed := newest(now).Revision
 	for _, shape := range shapes {
 		if keys, ok := subject.Intersect(plan.filter, fileKeys(shape.Key)); ok && keyfile.IsIncomplete(shape.Key, shape.After, keys) {
 			plan.fences = append(plan.fences, natskv.Op{Key: keys, NoPutsAfter: &previewed, CheckOnly: true, NativeCheck: true})
