@@ -131,6 +131,11 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 	if err != nil {
 		return nil, err
 	}
+	if c.At.txn == nil {
+		if c.At.txn, err = unreportedSplit(ctx, b, filter, then, now); err != nil {
+			return nil, Explain(err, c.Bucket, filter)
+		}
+	}
 	shapes, err := c.pastShapes(ctx, b, filter)
 	if err != nil {
 		return nil, err
