@@ -150,7 +150,7 @@ func (b *backupCommand) createCommand() *cobra.Command {
 		Long: `Writes a full copy of each bucket and stream, with its durable consumers. It exits with 0 only if nothing is missing.
 
 With --follow it keeps running and writes increments, so that restore --to-time can return to any moment. Several
-followers may run with the same target; one works and the others stand by.`,
+processes may run with the same target; one works and the others stand by.`,
 		Example: `  cleat backup create ./backups
   cleat backup create s3://backups/prod --follow --keep 30d`,
 		Args: cli.Args("<target> [name...]"),
@@ -223,13 +223,13 @@ followers may run with the same target; one works and the others stand by.`,
 	f.BoolVar(&checkTarget, "check-target", false, "only check the options, and that the target is writable")
 	f.Lookup("check-target").Hidden = true // It is for install.sh.
 	f.Var(cli.NewDuration(&follower.Interval, 10*time.Second), "interval", "the most that the backup may lag behind")
-	f.Var(cli.NewDuration(&follower.FullInterval, 6*time.Hour), "full-interval", "how often a follower takes a new full copy")
+	f.Var(cli.NewDuration(&follower.FullInterval, 6*time.Hour), "full-interval", "how often --follow takes a new full copy")
 	f.Var(cli.NewDuration(&keep, 0), "keep", "delete the continuous backups of the same account and streams that this period does not need")
 	f.StringVar(&metrics, "metrics", "", "serve a follower's Prometheus metrics at http://`HOST:PORT`/metrics")
 	f.StringVar(&metricsFile, "metrics-file", "", "write the time of the last complete backup to this `FILE`, for node_exporter's textfile collector")
 	f.StringArrayVar(&recipients, "recipient", nil, "encrypt to this age public `KEY`; may be repeated")
 	f.StringArrayVar(&recipientFiles, "recipients-file", nil, "encrypt to the age public keys in this `FILE`")
-	b.addIdentityFlag(cmd, "an age identity `FILE`, with which a follower continues an encrypted backup without a gap")
+	b.addIdentityFlag(cmd, "an age identity `FILE`, with which --follow continues an encrypted backup without a gap")
 	return cmd
 }
 
@@ -260,7 +260,7 @@ func (b *backupCommand) listCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:         "list <target>",
 		Aliases:     []string{"ls"},
-		Short:       "List the backups in a target, with their time ranges, gaps and earlier histories",
+		Short:       "List the backups in a target, with their time ranges, gaps and earlier epochs",
 		Example:     `  cleat backup list s3://backups/prod`,
 		Annotations: offline,
 		Args:        cli.Args("<target>"),

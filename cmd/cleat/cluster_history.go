@@ -24,7 +24,7 @@ func (k *clusterCommand) newHistoryCommand() *cobra.Command {
 		Long: `If all disks go back to snapshots, no server can know that writes were lost. Run this command on each restored data
 directory before you start any server.
 
-Each bucket and stream then starts a new history before it accepts a write. Buckets advance their next revision, so that
+Each bucket and stream then starts a new epoch before it accepts a write. Buckets advance their next revision, so that
 fencing tokens are not issued twice, and watchers, mirrors and backups notice the loss. No data is changed.`,
 		Example: `  cleat cluster new-history --from /var/lib/cleat`,
 		Args:    cobra.NoArgs,
