@@ -54,15 +54,19 @@ func (r *results) method(root string) (string, error) {
 		return "", fmt.Errorf("list the peers' versions: %w", err)
 	}
 	versions := strings.Fields(strings.ReplaceAll(string(out), "v", ""))
+	own, err := exec.Command(filepath.Join(root, "bin", "cleat"), "version").Output()
+	if err != nil {
+		return "", fmt.Errorf("read cleat's version: %w", err)
+	}
 	model := runtime.GOARCH
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		if m := regexp.MustCompile(`model name\s*: (.*)`).FindSubmatch(info); m != nil {
 			model = string(m[1])
 		}
 	}
-	return fmt.Sprintf("The figures compare cleat with nats-server %s and etcd %s. All servers and clients shared %d CPUs (%s)\n"+
+	return fmt.Sprintf("The figures compare cleat %s with nats-server %s and etcd %s. All servers and clients shared %d CPUs (%s)\n"+
 		"and one disk. Each figure is the median of %d rounds of %s, with their range in parentheses.\n",
-		versions[0], versions[1], runtime.NumCPU(), model, r.rounds, r.length), nil
+		regexp.MustCompile(`\d+\.\d+`).Find(own), versions[0], versions[1], runtime.NumCPU(), model, r.rounds, r.length), nil
 }
 
 // rewrite replaces the text between <!-- bench:NAME --> and <!-- /bench:NAME --> for each name.
