@@ -20,7 +20,16 @@ var (
 
 // Every metric that the dashboard and the alerts ask for is there.
 func TestDashboardMetrics(t *testing.T) {
-	p := startProcess(t, t.TempDir())
+	configured := func(text string) string {
+		file := filepath.Join(t.TempDir(), "server.conf")
+		if err := os.WriteFile(file, []byte("host: 127.0.0.1\n"+text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return file
+	}
+	// Some metrics need a quota, and others a cluster.
+	p := startProcess(t, t.TempDir(), "-c", configured("jetstream { store_dir: data, max_file_store: 1GB }"))
+	clustered := startProcess(t, t.TempDir(), "-c", configured("jetstream: disabled\ncluster { name: C, host: 127.0.0.1, port: -1 }"))
 	js, err := jetstream.New(p.connect())
 	if err != nil {
 		t.Fatal(err)
@@ -29,6 +38,8 @@ func TestDashboardMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, metrics := p.get("/metrics")
+	_, more := clustered.get("/metrics")
+	metrics += more
 	docs := filepath.Join("..", "..", "docs")
 	exprs := alertExprs(t, filepath.Join("..", "..", "deploy", "alerts.yml"))
 	dashboard := dashboardExprs(t, filepath.Join(docs, "grafana.json"))
@@ -48,7 +59,7 @@ func TestDashboardMetrics(t *testing.T) {
 			}
 			for _, by := range promisedLabels.FindAllStringSubmatch(expr, -1) {
 				for label := range strings.SplitSeq(by[1]+by[2], ",") {
-					if label = strings.TrimSpace(label); label != "" && !strings.Contains(line, label+`="`) {
+					if label = strings.TrimSpace(label); label != "" && label != "job" && !strings.Contains(line, label+`="`) {
 						t.Errorf("%s: %s has no label %s: %s", expr, name, label, line)
 					}
 				}
@@ -63,7 +74,7 @@ func alertExprs(t *testing.T, file string) (exprs []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(strings.ReplaceAll(string(b), ">-\n", "")) {
 		// Prometheus exports up, and cleat backup exports its own metrics; see backup.txtar. Certificate metrics need TLS.
 		if _, expr, ok := strings.Cut(line, " expr: "); ok && !strings.Contains(expr, "up{") && !strings.Contains(expr, "cleat_backup_") &&
 			!strings.Contains(expr, "cleat_tls_") {
