@@ -112,6 +112,15 @@ func loadContext(name string) (Settings, string, error) {
 	return s, name, err
 }
 
+// ContextCA returns the path of the certificate authority in a context file, or "" if it has none or is unreadable.
+func ContextCA(path string) string {
+	var s Settings
+	if err := readContext(&s, path); err != nil {
+		return ""
+	}
+	return s.CA
+}
+
 func unknownContext(which, name string) error {
 	hint := "no contexts exist; select a server with --server URL"
 	if names := ContextNames(); len(names) > 0 {

@@ -3,6 +3,7 @@ package rollout
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"os"
 	"os/exec"
@@ -24,9 +25,17 @@ func (r *Rollout) logins() []string {
 	return slices.DeleteFunc([]string{setup.Context("admin"), setup.PreviousAdminFile}, func(name string) bool { return r.read(name) == "" })
 }
 
+// writeAuthorities fills and closes the file that admin trusts. The context's authority is needed if the servers show clients
+// a company certificate, and the directory's own because a copied context names a file of the original directory.
+func (r *Rollout) writeAuthorities(f *os.File) error {
+	named, _ := os.ReadFile(cli.ContextCA(filepath.Join(r.Dir, setup.Context("admin"))))
+	_, err := f.WriteString(r.read("ca.pem") + "\n" + string(named))
+	return errors.Join(err, f.Close())
+}
+
 // admin runs "cleat cluster". The shell's own login must not override the context.
 func (r *Rollout) admin(ctx context.Context, login string, args ...string) (output string, code int) {
-	args = append(args, "--context", filepath.Join(r.Dir, login), "--tlsca", filepath.Join(r.Dir, "ca.pem"))
+	args = append(args, "--context", filepath.Join(r.Dir, login), "--tlsca", r.authorities)
 	cmd := exec.CommandContext(ctx, "cleat", append([]string{"cluster"}, args...)...)
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return strings.HasPrefix(variable, "NATS_") })
 	out, err := cmd.CombinedOutput()
@@ -79,7 +88,7 @@ func (r *Rollout) runningCluster(ctx context.Context) string {
 func (r *Rollout) view(ctx context.Context) *clusterview.View {
 	for _, login := range r.logins() {
 		o := cli.Options{Context: filepath.Join(r.Dir, login), Timeout: 5 * time.Second}
-		o.CA = filepath.Join(r.Dir, "ca.pem")
+		o.CA = r.authorities
 		session, err := o.Connect(ctx, io.Discard)
 		if err != nil {
 			continue

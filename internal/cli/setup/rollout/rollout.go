@@ -26,6 +26,8 @@ type Rollout struct {
 	NewCluster, QuorumLost, Restart, Overwrite, IgnoreBackup bool
 
 	Out, Log io.Writer
+
+	authorities string // a temporary file; see writeAuthorities
 }
 
 // The exit codes of install.sh.
@@ -48,6 +50,15 @@ func (r *Rollout) Run(ctx context.Context) error {
 	}
 	if r.read(setup.Context("admin")) == "" {
 		return errors.New("contexts/admin.json is missing; put passwords/admin back, and run cleat init")
+	}
+	f, err := os.CreateTemp("", "cleat-ca-")
+	if err != nil {
+		return err
+	}
+	r.authorities = f.Name()
+	defer func() { _ = os.Remove(r.authorities) }()
+	if err := r.writeAuthorities(f); err != nil {
+		return err
 	}
 	steps, err := r.check(ctx, all)
 	if err != nil {

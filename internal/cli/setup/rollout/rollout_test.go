@@ -105,3 +105,17 @@ func TestCertificateOfAnotherHostIsRefused(t *testing.T) {
 	}
 	s.apply(Rollout{Only: onlyC}, `no host was changed: .*lacks the name c`)
 }
+
+func TestAdminTrustsTheAuthoritiesOfContextAndDirectory(t *testing.T) {
+	s := newSite(t)
+	s.write("cleat", "#!/bin/sh\nfor ca; do :; done\ncat \"$ca\" >\"$SITE/trusted\"")
+	s.write("company.pem", "the company's authority")
+	own, _ := os.ReadFile(s.path("prod/ca.pem"))
+	for file, want := range map[string]string{"company.pem": "the company's authority", "moved/ca.pem": ""} {
+		s.write("prod/contexts/admin.json", fmt.Sprintf(`{"ca": "$SITE/%s"}`, file))
+		s.apply(Rollout{Only: onlyC}, `c .*\n<nil>`)
+		if got, _ := os.ReadFile(s.path("trusted")); string(got) != string(own)+"\n"+want {
+			t.Errorf("with %s, admin trusts:\n%s", file, got)
+		}
+	}
+}
