@@ -67,6 +67,9 @@ func (c *Check) run(ctx context.Context) (f Findings, err error) {
 	if err := c.certificate(current, next); err != nil {
 		return f, err
 	}
+	if err := c.tlsFiles(next, serviceCanRead); err != nil {
+		return f, err
+	}
 	if err := c.dataDir(ctx, next); err != nil {
 		return f, err
 	}
@@ -90,6 +93,28 @@ func (c *Check) certificate(current, next *config.Config) error {
 		return nil // "cleat server -t" prints the warning.
 	}
 	return err
+}
+
+// tlsFiles refuses a certificate or key that only root can read. The reload would fail, and so would the restart after it.
+func (c *Check) tlsFiles(next *config.Config, canRead func(file string) bool) error {
+	if !canRead(filepath.Join(c.Staged, "cleat.conf")) { // The test is meaningless, as under a private TMPDIR.
+		return nil
+	}
+	for _, t := range []*config.TLS{next.TLS, next.Cluster.TLS, next.WebSocket.TLS, next.LeafNodes.TLS} {
+		if t == nil {
+			continue
+		}
+		files := []string{t.CertFile, t.KeyFile, t.CAFile}
+		for _, pair := range t.Certs {
+			files = append(files, pair.CertFile, pair.KeyFile)
+		}
+		for _, file := range files {
+			if file != "" && !canRead(c.staged(file)) && !canRead(file) {
+				return fmt.Errorf("the user cleat cannot read %s; give it access to the file and its directories", file)
+			}
+		}
+	}
+	return nil
 }
 
 func (c *Check) dataDir(ctx context.Context, next *config.Config) error {

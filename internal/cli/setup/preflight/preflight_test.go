@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli/setup"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/config"
 )
 
 func TestEnvironmentFile(t *testing.T) {
@@ -94,4 +95,16 @@ func TestHostCheck(t *testing.T) {
 	check(empty, valid, "data directory is unusable")
 	os.Remove(valid + "/server-key.pem")
 	check(empty, valid, "server-key.pem")
+}
+
+func TestServiceMustReadItsTLSFiles(t *testing.T) {
+	c := Check{Etc: "/etc/cleat", Staged: "/staged"}
+	next := &config.Config{TLS: &config.TLS{CertFile: "/etc/cleat/web.pem", KeyFile: "/private/web.key"}}
+	next.Cluster.TLS = &config.TLS{Certs: []config.CertPair{{CertFile: "/staged/server.pem", KeyFile: "/routes/key"}}}
+	for unreadable, refused := range map[string]bool{"/private": true, "/routes": true, "/etc/cleat": false, "/staged": false} {
+		err := c.tlsFiles(next, func(file string) bool { return !strings.HasPrefix(file, unreadable) })
+		if (err != nil) != refused {
+			t.Errorf("%s is unreadable: %v", unreadable, err)
+		}
+	}
 }

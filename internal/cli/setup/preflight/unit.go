@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -13,6 +14,18 @@ import (
 func systemctl(args ...string) string {
 	out, _ := exec.Command("systemctl", args...).Output()
 	return string(out)
+}
+
+// serviceCanRead reports whether cleat.service can read a file. It assumes so if the unit has other privileges than the
+// packaged one.
+func serviceCanRead(file string) bool {
+	cmd := exec.Command("head", "-c1", file)
+	runAsService(cmd)
+	if cmd.Run() == nil {
+		return true
+	}
+	privileges := systemctl("show", "--property=User,Group,SupplementaryGroups,AmbientCapabilities", "--value", "cleat")
+	return slices.ContainsFunc(strings.Fields(privileges), func(name string) bool { return name != "cleat" })
 }
 
 // unitEnvironment returns the variables that systemd gives a unit. locate maps each environment file to the one to read.
