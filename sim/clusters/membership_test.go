@@ -132,6 +132,26 @@ func TestStandaloneServerGrows(t *testing.T) {
 	})
 }
 
+// Two hosts are added, and the first has a bucket of its own.
+func TestEmptyServerDoesNotJoinAnExcludedOne(t *testing.T) {
+	script(t, 1, 3, func(_ *testing.T, w *world) {
+		used := w.addHost(4, 1, 2, 3)
+		w.awaitStanding(used, serves)
+		standalone("file")(w, used)
+		used.kill()
+		used.start()
+		w.awaitStanding(used, excluded)
+
+		empty := w.addHost(5, 4)
+		time.Sleep(10 * time.Second)
+		w.awaitStanding(empty, waits)
+
+		empty.open().cluster.SetSeeds([]string{used.address + ":6222", w.hosts[0].address + ":6222"})
+		w.awaitStanding(empty, serves)
+		w.awaitStanding(used, excluded)
+	})
+}
+
 func (w *world) addHost(i int, routes ...int) *host {
 	h := w.newHost(i, nil)
 	h.restarts = true

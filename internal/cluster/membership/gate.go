@@ -35,6 +35,9 @@ func (f *Joiner) Greet(from peer.Hello) error {
 		if err := checkDowngrade(m, g.Format()); err != nil && !g.MessagesOnly {
 			return err
 		}
+		if outnumbered, _ := f.Misplaced(); outnumbered && g.Cluster == 0 {
+			return errMisplaced
+		}
 	}
 	if err := f.witness.greet(from, &g); err != nil {
 		return err

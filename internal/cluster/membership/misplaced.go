@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 
@@ -10,6 +11,9 @@ import (
 
 // A cluster of one server always has a quorum. If its routes lead to another cluster, its clients expect that cluster's
 // buckets, and would be told that they do not exist.
+
+// errMisplaced refuses an empty server, because a second member would make the misplaced one serve clients again.
+var errMisplaced = errors.New("a server whose own data keeps it out of the cluster admits no other server; see its /healthz")
 
 // foreignRoutes records the configured routes at which a member of another cluster answered last.
 type foreignRoutes struct {
