@@ -12,7 +12,7 @@ import (
 // A cluster of one server always has a quorum. If its routes lead to another cluster, its clients expect that cluster's
 // buckets, and would be told that they do not exist.
 
-// errMisplaced refuses an empty server, because a second member would make the misplaced one serve clients again.
+// errMisplaced refuses an empty caller, which would otherwise find two clusters and join neither.
 var errMisplaced = errors.New("a server whose own data keeps it out of the cluster admits no other server; see its /healthz")
 
 // foreignRoutes records the configured routes at which a member of another cluster answered last.
