@@ -1,9 +1,11 @@
 package setup
 
 import (
+	"bytes"
 	"crypto/rand"
 	"fmt"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -69,6 +71,11 @@ func (d *directory) checkSecretsMatch() error {
 		return fmt.Errorf("the secret file %s is missing: %s", stateFile, advice)
 	case !strings.HasSuffix(strings.TrimSpace(string(ids)), d.state.Run):
 		return fmt.Errorf("%s and %s are from different runs of cleat init: update your checkout, and %s", stateFile, idsFile, advice)
+	case d.state.Kubernetes != nil:
+		// A pipeline fetches the pods' Secrets separately. Outdated ones would be kept as if they were edits.
+		if own, exists := d.read(path.Join(secretsDir, "ids")); exists && !bytes.Equal(own, ids) {
+			return fmt.Errorf("%s and %s are from different runs of cleat init: fetch the current %[1]s, or delete it to generate it again", secretsDir, idsFile)
+		}
 	}
 	return nil
 }
