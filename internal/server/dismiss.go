@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/wire"
 )
 
 var _ broker.Dismissible = (*conn)(nil)
@@ -63,4 +64,16 @@ func (s *Server) SetExcluded(excluded bool) {
 func (c *conn) turnedAway() bool {
 	a := c.client.Account()
 	return c.srv.excluded.Load() && a != nil && a != c.srv.broker.System()
+}
+
+// refuseExcluded ends a login so that the client tries its next server. During a login, the JavaScript clients ignore both
+// an error and the end of the connection until their timeout of 20 s, so they get the PONG that they wait for instead.
+func (c *conn) refuseExcluded() {
+	switch c.connect.Lang {
+	case "nats.js", "nats.ws", "nats.deno":
+		c.client.Send(nil, wire.Pong)
+		c.end(ServerExcluded)
+	default:
+		c.fail(errExcluded, ServerExcluded)
+	}
 }

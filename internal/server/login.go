@@ -36,7 +36,7 @@ func (c *conn) authenticate() bool {
 	}
 	c.tell(true)
 	if c.turnedAway() {
-		c.fail(errExcluded, ServerExcluded)
+		c.refuseExcluded()
 		return false
 	}
 	return true
