@@ -120,12 +120,12 @@ func (c *clients) lostLocks(t *testing.T) int {
 }
 
 // latency waits for a few more rounds of each requester, and returns the median of the slowest requester.
-func (c *clients) latency(rounds int) (worst time.Duration, err error) {
+func (c *clients) latency(rounds int, timeout time.Duration) (worst time.Duration, err error) {
 	began := time.Now()
 	for i, r := range c.requesters {
 		var took []time.Duration
-		if wait.Poll(time.Duration(rounds)*time.Second, wait.Holds(func() bool { took = r.since(began); return len(took) >= rounds })) != nil {
-			return 0, fmt.Errorf("the requests that started on n%d fail", i)
+		if wait.Poll(timeout, wait.Holds(func() bool { took = r.since(began); return len(took) >= rounds })) != nil {
+			return 0, fmt.Errorf("the requests that started on n%d fail or are slow; rounds since the last failure: %v", i, took)
 		}
 		slices.Sort(took)
 		worst = max(worst, took[len(took)/2])

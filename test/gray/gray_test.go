@@ -172,7 +172,7 @@ func TestFaults(t *testing.T) {
 // endure reports its measurements even if they miss the limits, so that releases can be compared.
 func (c *cluster) endure(t *testing.T, f fault, victim int) {
 	clients := c.startClients(t, victim)
-	before, err := clients.latency(15)
+	before, err := clients.latency(15, 15*time.Second)
 	check(t, err)
 	limit := slowdownMax * before
 
@@ -181,14 +181,14 @@ func (c *cluster) endure(t *testing.T, f fault, victim int) {
 	f.inject(t, c, victim)
 	injected := time.Now()
 	recovered := wait.Poll(recoveryMax, func() error {
-		if took, err := clients.latency(3); err != nil || took > limit {
+		if took, err := clients.latency(3, 3*time.Second); err != nil || took > limit {
 			return fmt.Errorf("a round takes %s instead of %s (%v)", took, before, err)
 		}
 		return clients.current()
 	})
 	recovery := time.Since(injected)
 	time.Sleep(time.Until(end))
-	after, err := clients.latency(15)
+	after, err := clients.latency(15, 15*time.Second)
 	err = errors.Join(recovered, err, clients.current())
 
 	lost := clients.lostLocks(t)

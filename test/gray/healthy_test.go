@@ -28,6 +28,9 @@ var (
 	hogs        = flag.Int("hogs", 8*runtime.NumCPU(), "how many busy processes TestOverload starts")
 )
 
+// unevenTimeout is the time for 15 rounds. With a distant leader, each takes about seven round trips.
+const unevenTimeout = 30 * time.Second
+
 // unevenness is a difference between healthy servers.
 type unevenness struct {
 	name     string
@@ -91,7 +94,7 @@ func (c *cluster) tolerate(t *testing.T, u unevenness, victim int) {
 		u.inject(t, c, victim)
 	}
 	clients := c.startClients(t, victim)
-	before, err := clients.latency(15)
+	before, err := clients.latency(15, unevenTimeout)
 	check(t, err)
 	if !u.early {
 		u.inject(t, c, victim)
@@ -104,7 +107,7 @@ func (c *cluster) tolerate(t *testing.T, u unevenness, victim int) {
 			}
 		}
 	}
-	after, err := clients.latency(15)
+	after, err := clients.latency(15, unevenTimeout)
 	err = errors.Join(err, clients.current())
 	c.heal()
 	moved, lost := c.checkUnmoved(t, clients, replicas), clients.lostLocks(t)
