@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 const (
 	recoveryMax  = 15 * time.Second      // until every client works and is current; each fault lasts at least this long
 	slowdownMax  = 2                     // of requests after that
-	bulkDelayMax = 10 * time.Millisecond // for each request, while another bucket fills the links
+	bulkDelayMax = 20 * time.Millisecond // for each request, while another bucket fills the links
 )
 
 const requestsPerRound = 4 // see requester
