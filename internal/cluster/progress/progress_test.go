@@ -21,6 +21,7 @@ type server struct {
 	cpuWait                time.Duration
 	bytesPerSync           int64
 	fullLinks              bool
+	retransmits            bool    // every third ping takes 200 ms longer
 	pace                   float64 // at which its follower can apply entries, relative to the leader
 	joining                bool
 	cutFrom                []int
@@ -84,7 +85,11 @@ func (m *model) step(i int, s *server) {
 	for j, p := range m.servers {
 		if m.linked(i, j) {
 			p.tracker.Reported(m.now, uint64(i), s.view.Own)
-			s.tracker.Answered(m.now, uint64(j), s.distance+p.distance+time.Duration(m.random.Int64N(int64(ms+s.jitter+p.jitter+p.cpuWait))))
+			roundTrip := s.distance + p.distance + time.Duration(m.random.Int64N(int64(ms+s.jitter+p.jitter+p.cpuWait)))
+			if (s.retransmits || p.retransmits) && m.steps%3 == 0 {
+				roundTrip += 200 * ms
+			}
+			s.tracker.Answered(m.now, uint64(j), roundTrip)
 		}
 	}
 }
@@ -103,6 +108,8 @@ func TestOnlyAWorseServerIsSidelined(t *testing.T) {
 		{"lossy and busy", func(a, _, _ *server) { a.jitter, a.cpuShare = 200*ms, 1.5 }, Sluggish},
 		{"lossy and distant", func(a, _, _ *server) { a.jitter, a.distance = 200*ms, 200*ms }, Sluggish},
 		{"lossy with full links", func(a, _, _ *server) { a.jitter, a.fullLinks = 600*ms, true }, Sluggish},
+		{"single retransmissions on full links", func(a, _, _ *server) { a.retransmits, a.fullLinks = true, true }, Sluggish},
+		{"starved with full links", func(a, _, _ *server) { a.cpuWait, a.cpuShare, a.fullLinks = 150*ms, 0.1, true }, Sluggish},
 		{"starved", func(a, _, _ *server) { a.cpuWait, a.cpuShare = 200*ms, 0.3 }, Sluggish},
 		{"throttled", func(a, _, _ *server) { a.cpuWait, a.cpuShare, a.cores = 50*ms, 0.5, 0.5 }, Sluggish},
 		{"falls behind", func(a, _, _ *server) { a.pace = 0.2 }, Lagging},
@@ -139,7 +146,7 @@ func TestOnlyAWorseServerIsSidelined(t *testing.T) {
 			if got := m.run(12 * time.Second); len(got) != 1 || a.view.Own.Fault != test.fault || m.servers[1].view.KeepsUp(0) {
 				t.Fatalf("sidelined %v: %s", got, a.view.Own.Fault)
 			}
-			a.sync, a.jitter, a.cpuWait, a.pace, a.writes = 5*ms, 0, 0, 5, false
+			a.sync, a.jitter, a.cpuWait, a.pace, a.writes, a.retransmits = 5*ms, 0, 0, 5, false, false
 			m.run(15 * time.Second)
 			syncs := a.disk.Syncs
 			if got := m.run(time.Minute); got != nil || a.disk.Syncs != syncs {

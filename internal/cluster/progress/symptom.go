@@ -20,7 +20,8 @@ const (
 	// throttledFrom applies instead to a process at its CPU limit. A quota of half a core pauses it for only 50 ms.
 	throttledFrom = 30 * time.Millisecond
 	// fullLinkFrom applies to a link that this server fills, because pacing leaves a queue in each direction.
-	fullLinkFrom = 250 * time.Millisecond
+	// Packet loss fills a link too, so it must be below the 200 ms of one TCP retransmission.
+	fullLinkFrom = 180 * time.Millisecond
 
 	// A peer would serve a CPU-bound server's load better if it has cpuFactor times that server's CPU time to spare.
 	cpuFactor = 3
@@ -66,7 +67,7 @@ func (t *Tracker) answersSooner(v *View, p Peer) bool {
 		return false
 	case cpuBound && v.Own.SpareCPU < cpuTime/4:
 		from = throttledFrom
-	case link.wasFull(t.updated):
+	case link.wasFull(t.updated) && cpuWait < sluggishFrom: // No queue in a link explains a wait for a CPU.
 		from = max(fullLinkFrom, link.roundTrip())
 	}
 	return delay >= from && slices.ContainsFunc(r.Links, func(l Link) bool { return l.Server != v.Self && linkFactor*l.Delay <= delay })
