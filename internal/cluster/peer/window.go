@@ -188,7 +188,10 @@ func (w *window) applyFloor(now, late time.Duration, burstBytes int64) {
 		w.floor = 0
 	}
 	floor := min(burstFactor*burstBytes, windowMax)
-	if floor >= w.floor && late < burstFor && (late >= pauseFrom || w.roundTrip.delay >= longFrom) {
+	paused := late >= pauseFrom && late < burstFor
+	// A narrow link that forwards in large chunks delivers bursts too, but late by the time that each chunk takes.
+	longAndWide := w.roundTrip.delay >= longFrom && late < w.roundTrip.delay/burstFactor
+	if floor >= w.floor && (paused || longAndWide) {
 		w.floor, w.floorAt = floor, now
 	}
 	w.bytes.Store(max(w.size(), w.floor))
