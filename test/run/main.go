@@ -186,8 +186,8 @@ func (r *report) endTest(e event) {
 	}
 }
 
-// verdict matches the lines that a test wrote itself, also one that ran in a process of another.
-var verdict = regexp.MustCompile(`^\s*(\w+\.go:\d+: |--- (FAIL|SKIP): |panic: |fatal error: |SIG[A-Z]+: |ThreadSanitizer: )`)
+// verdict matches a test's own messages, also from a subprocess, and a crash with the product's stack frames.
+var verdict = regexp.MustCompile(`^\s*(\w+\.go:\d+: |\S+/internal/\S+\.go:\d+ \+0x|--- (FAIL|SKIP): |panic: |fatal error: |SIG[A-Z]+: |ThreadSanitizer: )`)
 
 // verdictsMax is how many such lines of one test the summary has: the first and the last ones.
 const verdictsMax = 16

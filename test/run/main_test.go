@@ -36,6 +36,12 @@ func TestReport(t *testing.T) {
 			{"Action":"fail","Package":"p"}`,
 			"failed: p A\n    --- FAIL: Inner\n    a_test.go:7: why\n0 passed, 1 failed, 0 skipped", "a line of a log",
 		},
+		"server's stack": {
+			`{"Action":"output","Package":"p","Test":"A","Output":"    \tsync/waitgroup.go:251 +0x45\n"}
+			{"Action":"output","Package":"p","Test":"A","Output":"    \tcleat/internal/cluster/frames.go:26 +0x45\n"}
+			{"Action":"fail","Package":"p","Test":"A"}`,
+			"failed: p A\n    cleat/internal/cluster/frames.go:26 +0x45\n0 passed, 1 failed, 0 skipped", "waitgroup",
+		},
 		"long summary": {
 			strings.Repeat(`{"Action":"output","Package":"p","Test":"A","Output":"a_test.go:1: step\n"}`+"\n", 2*verdictsMax) +
 				`{"Action":"output","Package":"p","Test":"A","Output":"a_test.go:7: why\n"}
