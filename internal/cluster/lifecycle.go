@@ -262,9 +262,9 @@ func (c *Cluster) openMeta(id host.Identity, first []meta.Server) (err error) {
 		return err
 	}
 	c.metaGroup.rep.Store(r)
+	c.SetMeta(m) // Peers are connected already, and their frames reach the group as soon as it can be looked up.
 	c.checker.Add(gid, groupView{c.metaGroup})
 	c.register(c.metaGroup)
-	c.SetMeta(m)
 	return nil
 }
 
