@@ -24,6 +24,7 @@ func (n *node) watchExclusion() error {
 			n.log.Info("Accepting clients again")
 		}
 		excluded = why != nil
+		n.routes.SetExcluded(excluded)
 		n.front.SetExcluded(excluded)
 		n.leaf.SetSuspended(excluded)
 	}

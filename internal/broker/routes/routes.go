@@ -34,6 +34,7 @@ type Routes struct {
 	far             map[uint64]*far
 	clients, leaves addresses
 	isolated        bool // see SetIsolated
+	excluded        bool // see SetExcluded
 }
 
 // servers is the part of cluster.Cluster that connects this server to the others.
@@ -151,6 +152,20 @@ func (r *Routes) SetIsolated(isolated bool) {
 	r.tellURLs(&r.clients)
 }
 
+// SetExcluded withdraws this server's URLs from its peers while it refuses clients and leaf nodes.
+func (r *Routes) SetExcluded(excluded bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.excluded == excluded {
+		return
+	}
+	r.excluded = excluded
+	for _, f := range r.far { // order: each server is notified independently
+		r.sendURLs(&r.clients, f)
+		r.sendURLs(&r.leaves, f)
+	}
+}
+
 func (r *Routes) advertise(a *addresses, urls []string, heard func([]string)) {
 	r.mu.Lock()
 	a.own, a.heard = urls, heard
@@ -165,7 +180,11 @@ func (r *Routes) sendURLs(a *addresses, f *far) {
 	if a.kind == peer.KindLeafURLs && !r.supportsLeaves(f.server) {
 		return
 	}
-	r.announce(f, a.kind, func(b []byte) []byte { return appendStrings(b, a.own...) })
+	urls := a.own
+	if r.excluded {
+		urls = nil
+	}
+	r.announce(f, a.kind, func(b []byte) []byte { return appendStrings(b, urls...) })
 }
 
 func (r *Routes) learnURLs(a *addresses, from uint64, payload []byte) error {

@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
-// link delivers interest frames to another server's routes, unless its queue is full.
+// link delivers interest and client URLs to another server's routes, unless its queue is full.
 type link struct {
 	servers
 	to   *Routes
@@ -23,6 +23,9 @@ func (*link) Told(uint64, string) json.RawMessage { return nil }
 func (l *link) SendPeer(_ uint64, _ peer.Lane, kind peer.Kind, build func([]byte) []byte) error {
 	if l.full.Load() {
 		return peer.ErrFull
+	}
+	if kind == peer.KindClientURLs {
+		return l.to.learnURLs(&l.to.clients, 1, build(nil))
 	}
 	if kind != peer.KindInterest {
 		return nil
@@ -55,4 +58,19 @@ func TestInterestSurvivesFullQueue(t *testing.T) {
 			t.Error("later subscriptions are not announced")
 		}
 	})
+}
+
+func TestExcludedServerIsNotAdvertised(t *testing.T) {
+	receiver := &Routes{broker: broker.New(), far: make(map[uint64]*far), clients: addresses{known: make(map[uint64][]string)}}
+	var advertised []string
+	receiver.Advertise(nil, func(urls []string) { advertised = urls })
+	sender := &Routes{cluster: &link{to: receiver}, far: make(map[uint64]*far), clients: addresses{kind: peer.KindClientURLs}}
+	sender.sendInterest(2)
+	sender.Advertise([]string{"n1:4222"}, nil)
+	for _, excluded := range []bool{false, true, false} {
+		sender.SetExcluded(excluded)
+		if excluded != (len(advertised) == 0) {
+			t.Errorf("excluded is %t, and the peer advertises %v", excluded, advertised)
+		}
+	}
 }
