@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"bytes"
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
@@ -115,6 +116,11 @@ func (g *generator) password(user string) error {
 	case !exists:
 		text = newPassword()
 		g.set(file, secret, text)
+	case hash == "" && !g.First:
+		// A chosen password has no context yet. Both stay behind if a colleague has removed the user in another copy.
+		if context, _ := g.read(Context(user)); bytes.Contains(context, bytes.TrimSpace(text)) {
+			g.warn("user %s gets the password of a removed user again, from %s; unless you intend that, use --rotate-password %[1]s before you apply", user, file)
+		}
 	}
 	password := strings.TrimSpace(string(text))
 	if password == "" || !quotable(password) {

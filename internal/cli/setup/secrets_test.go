@@ -82,6 +82,27 @@ func TestCheckoutNeedsCurrentSecrets(t *testing.T) {
 	}
 }
 
+func TestRevokedPasswordDoesNotReturnSilently(t *testing.T) {
+	f, colleague, user := newFixture(t), fixture{t, t.TempDir()}, addShop.AddUser
+	for _, o := range []Options{addShop, {RemoveUsers: []string{user}}} {
+		f.init(o)
+		committed, ignored := f.split()
+		colleague.fetch(f, append(committed, ignored...))
+	}
+	revoked := colleague.read("passwords/" + user)
+	if warnings := colleague.init(addShop); !strings.Contains(warnings, "--rotate-password "+user) {
+		t.Errorf("a leftover password: %q", warnings)
+	}
+	colleague.init(Options{Rotate: []string{user}})
+	if colleague.login(user) == strings.TrimSpace(revoked) {
+		t.Error("the advice did not change the password")
+	}
+	f.write("passwords/"+user, "chosen")
+	if warnings := f.init(addShop); strings.Contains(warnings, "removed user") {
+		t.Errorf("a chosen password: %q", warnings)
+	}
+}
+
 func TestMissingSecretFailsOnlyTheRunsThatNeedIt(t *testing.T) {
 	f, key := newFixture(t), hosts[0]+"/"+keyFile
 	f.remove(key)
