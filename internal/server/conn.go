@@ -255,7 +255,7 @@ func (c *conn) readFailed(err error) {
 	reason := ReadError
 	switch {
 	case c.leaving.Load() != nil:
-		reason = ServerShutdown
+		reason = c.leaving.Load().reason
 	case errors.Is(err, io.EOF):
 		reason = ClientClosed
 	}

@@ -15,7 +15,7 @@ func (c *conn) Dismiss(why broker.Dismissal) {
 	case broker.DismissSessionEnded:
 		c.end(SessionEnded)
 	case broker.DismissSlow:
-		c.end(ServerSlow)
+		c.leave(ServerSlow)
 	default:
 		c.end(ServerIsolated)
 	}
@@ -54,9 +54,9 @@ func (s *Server) SetExcluded(excluded bool) {
 		return
 	}
 	for _, c := range s.connections() {
-		if c.turnedAway() && c.leaving.Load() == nil {
-			c.note(ServerExcluded)
-			c.leave()
+		if c.turnedAway() {
+			c.note(ServerExcluded) // Further requests could reach the wrong cluster, so stop reading.
+			c.leave(ServerExcluded)
 		}
 	}
 }

@@ -1,6 +1,11 @@
 package server
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/cleatkv/cleat/internal/broker"
+	poll "github.com/cleatkv/cleat/test/wait"
+)
 
 func TestExcludedServerEndsLogins(t *testing.T) {
 	s := start(t, Options{})
@@ -11,5 +16,29 @@ func TestExcludedServerEndsLogins(t *testing.T) {
 		if got := p.rest(); got != want {
 			t.Errorf("%s: got %q, want %q", lang, got, want)
 		}
+	}
+}
+
+func TestSlowServerAnswersRequestsInFlight(t *testing.T) {
+	s := start(t, Options{Cluster: "c"})
+	s.SetPeerURLs([]string{"127.0.0.1:1"})
+	a, other := s.Broker().Account(broker.GlobalAccount), &elsewhere{}
+	a.Subscribe("svc", "", func(m *broker.Msg) { a.Publish(nil, m.Reply, "", nil, []byte("done")) })
+	p := dial(t, s)
+	p.send(quiet + "SUB _INBOX.a.* 1\r\n")
+	p.until()
+
+	s.connections()[0].Dismiss(broker.DismissSlow)
+	p.rest()
+	p.send("PUB svc _INBOX.a.1 0\r\n\r\n")
+	p.nc.Close()
+	a.SubscribeRemote("_INBOX.a.*", "", other)
+
+	poll.For(t, "the connection to end", poll.Holds(func() bool { return len(s.Closed()) == 1 }))
+	if got := other.messages(); got != "_INBOX.a.1 done" {
+		t.Errorf("the other server got %q", got)
+	}
+	if got := s.Closed()[0].Reason; got != "Server Not Keeping Up" {
+		t.Errorf("the reason is %q", got)
 	}
 }

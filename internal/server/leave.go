@@ -9,14 +9,12 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// A client that is asked to go elsewhere has requests under way: those it has sent and this server has not read, and
-// those whose answers have not come. It does not send them again, so if its connection were just closed each
-// would end in a time-out. Therefore, in lame duck mode,
+// Clients do not resend their requests in flight, so closing a connection would make each of them time out. A server
+// that stops, or is not keeping up, moves a client in three steps instead:
 //
-//  1. the output is finished: a moment later the client sees the end of the stream, and connects to another server;
-//  2. the input is read to its end, and what the client has sent is done;
-//  3. answers that come meanwhile are kept until the client has subscribed to them on another server, and are
-//     sent there.
+//  1. It half-closes the connection, so the client reconnects to another server.
+//  2. It reads and executes what the client has already sent.
+//  3. It keeps the replies until the client has subscribed on the other server, and forwards them there.
 const (
 	// leaveTimeout bounds the whole of it. A client that is not back by then was not going to come.
 	// Clients that have tried all servers that they know wait two seconds and some more before they try again.
@@ -41,6 +39,7 @@ const inboxPrefix = "_INBOX."
 
 // lateMessages are answers for a client that has gone.
 type lateMessages struct {
+	reason Reason    // why the connection ends
 	finish sync.Once // the stream
 
 	mu    sync.Mutex
@@ -63,16 +62,20 @@ func (l *lateMessages) keep(m *broker.Msg, far bool) {
 	l.msgs = append(l.msgs, m.Clone())
 }
 
-// leave begins to close a connection whose client is to go elsewhere.
-func (c *conn) leave() {
-	a := c.client.Account()
-	// Without an account nothing is under way; a WebSocket has no half that could be closed.
-	if a == nil || c.kind == auth.WebSocket || !c.srv.hasPeers() {
-		c.end(ServerShutdown)
+// leave starts to move the client to another server. Further calls have no effect.
+func (c *conn) leave(reason Reason) {
+	if c.leaving.Load() != nil {
 		return
 	}
-	c.leaving.Store(&lateMessages{})
-	c.client.Leave(c.leaving.Load().keep)
+	a := c.client.Account()
+	// A client without an account has no request in flight, and a WebSocket cannot be half-closed.
+	if a == nil || c.kind == auth.WebSocket || !c.srv.hasPeers() {
+		c.end(reason)
+		return
+	}
+	if late := (&lateMessages{reason: reason}); c.leaving.CompareAndSwap(nil, late) {
+		c.client.Leave(late.keep)
+	}
 }
 
 // hasPeers reports whether there is another server for clients to go to.

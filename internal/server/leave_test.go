@@ -151,7 +151,7 @@ func TestLeavingClientHasTimeToWrite(t *testing.T) {
 	p.send(quiet + "SUB _INBOX.a.* 1\r\n")
 	p.until()
 	c, began := s.connections()[0], time.Now()
-	c.leave()
+	c.leave(ServerShutdown)
 	if p.rest(); time.Since(began) < leavePause {
 		t.Errorf("the stream ended after %s", time.Since(began))
 	}

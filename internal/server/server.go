@@ -316,9 +316,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	moving := false
 	for _, c := range s.connections() {
-		if c.leaving.Load() == nil {
-			c.leave()
-		}
+		c.leave(ServerShutdown)
 		moving = moving || c.leaving.Load() != nil
 	}
 	ended := make(chan struct{})
@@ -373,7 +371,7 @@ func (s *Server) LameDuck(ctx context.Context) error {
 	each := min(max(o.LameDuckDuration-o.LameDuckGrace, 0)/time.Duration(len(conns)), lameDuckPause)
 	mathrand.Shuffle(len(conns), func(i, j int) { conns[i], conns[j] = conns[j], conns[i] })
 	for _, c := range conns {
-		c.leave()
+		c.leave(ServerShutdown)
 		if each > 0 {
 			if err := sleep(ctx, each/2+mathrand.N(each)); err != nil {
 				return err

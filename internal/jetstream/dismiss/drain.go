@@ -1,6 +1,7 @@
 package dismiss
 
 import (
+	"maps"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
@@ -22,6 +23,7 @@ const (
 type drain struct {
 	from       time.Time               // when clients begin to move
 	requesters map[*broker.Client]bool // since the last check; guarded by Service.mu
+	leaving    map[*broker.Client]bool // dismissed, but still waiting for their last replies
 }
 
 func (d *drain) due(c *broker.Client, now time.Time) bool {
@@ -46,7 +48,7 @@ func (s *Service) drainClients(p progress.Server, now time.Time) {
 		s.drain.Store(nil)
 		return
 	case d == nil:
-		s.drain.Store(&drain{from: now.Add(drainAfter), requesters: make(map[*broker.Client]bool)})
+		s.drain.Store(&drain{from: now.Add(drainAfter), requesters: make(map[*broker.Client]bool), leaving: make(map[*broker.Client]bool)})
 		return
 	case p.Recovering:
 		return
@@ -65,10 +67,12 @@ func (s *Service) drainClients(p progress.Server, now time.Time) {
 			}
 		}
 	}
+	maps.DeleteFunc(d.leaving, func(c *broker.Client, _ bool) bool { return c.Dismissible() == nil })
 	closed := 0
 	for c := range clients { // order: each is independent
-		if conn := c.Dismissible(); conn != nil && d.due(c, now) && !s.hasSession(c) {
+		if conn := c.Dismissible(); conn != nil && !d.leaving[c] && d.due(c, now) && !s.hasSession(c) {
 			conn.Dismiss(broker.DismissSlow)
+			d.leaving[c] = true
 			closed++
 		}
 	}
