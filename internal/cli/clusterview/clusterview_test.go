@@ -59,6 +59,10 @@ func TestProblems(t *testing.T) {
 		"a replica missing": {func(v *View) { v.Groups[0].Members = v.Groups[0].Members[:1] }, Expectations{}, Warning, []string{"bucket b has 2 replicas instead of 3"}},
 		"removed": {func(v *View) { lose(v, "n2"); v.Servers = slices.Delete(v.Servers, 1, 2) }, Expectations{}, Warning,
 			[]string{"server n2 is no longer a member but is still assigned 1 replica"}},
+		"one lost and one behind": {func(v *View) {
+			lose(v, "n2")
+			v.Groups[0].Members[1].Current, v.Groups[0].Members[1].Lag = false, 300
+		}, Expectations{Lag: 1000}, Critical, []string{"server n2", "writes wait", "the replica on n3 is not current"}},
 		"nobody serves it": {func(v *View) {
 			v.Groups[1].Leader, v.Groups[1].Members = "", []*api.PeerInfo{{Name: "n9", Offline: true}}
 		}, Expectations{}, Critical, []string{"server n9 is no longer a member", "stream one of account A has 0 of 1 replicas"}},

@@ -201,6 +201,8 @@ func (v *View) checkGroup(g *Group, want Expectations, add func(level int, forma
 	case g.Leader == "":
 		add(Critical, "%s has no leader: it cannot accept writes", name)
 		return
+	case online < g.Replicas && online-g.catchingUp() < quorum:
+		add(Critical, "%s needs a replica that is behind for its quorum: writes wait until that has caught up", name)
 	}
 	if have := len(g.Members) + 1; have < g.Replicas {
 		add(Warning, "%s has %s instead of %d", name, cli.Plural(have, "replica"), g.Replicas)
@@ -220,6 +222,19 @@ func (v *View) checkGroup(g *Group, want Expectations, add func(level int, forma
 			add(Warning, "%s: the replica on %s is not current", name, m.Name)
 		}
 	}
+}
+
+// inFlightMax is the lag, in log entries, that replication in flight explains.
+const inFlightMax = 64
+
+// catchingUp counts the online replicas that cannot acknowledge a new write yet.
+func (g *Group) catchingUp() (n int) {
+	for _, m := range g.Members {
+		if !m.Offline && !m.Current && m.Lag > inFlightMax {
+			n++
+		}
+	}
+	return n
 }
 
 // WorstLevel returns the highest severity among problems.
