@@ -4,10 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/sim/simnet"
@@ -77,6 +80,49 @@ func TestLaggingFollowerForwardsReadsAndIsSidelined(t *testing.T) {
 		w.within(grayTime-6*time.Second, "the follower is unready", func() error { return w.onlyUnready(slow) })
 		w.heal()
 		w.within(grayTime, "it is ready again", func() error { return w.onlyUnready(nil) })
+	})
+}
+
+// watchKey starts an ordered consumer for a client of this server, and returns the time of its latest delivery.
+func (h *host) watchKey(t *testing.T, b *bucket, key string) *atomic.Int64 {
+	l, latest, stream := h.now(), new(atomic.Int64), kv.StreamName(b.Name)
+	inbox, stop := l.subscribe(func(m *broker.Msg) {
+		if len(m.Data) > 0 {
+			latest.Store(time.Now().UnixNano())
+		} else if m.Reply != "" { // flow control
+			go l.publish(strings.Clone(m.Reply), "", "", nil)
+		}
+	})
+	t.Cleanup(stop)
+	_, err := h.call("CONSUMER.CREATE."+stream+"."+key, map[string]any{"stream_name": stream, "config": map[string]any{
+		"name": key, "filter_subject": kv.Subject(b.Name, key), "deliver_subject": inbox, "ack_policy": "none", "mem_storage": true,
+		"num_replicas": 1, "max_deliver": 1, "flow_control": true, "idle_heartbeat": heartbeat,
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return latest
+}
+
+// The link carries the load once, but not a second time for a watcher on the leader.
+func TestWatchersLetALaggingFollowerCatchUp(t *testing.T) {
+	loaded(t, func(t *testing.T, _ *world, b *bucket, hosts []*host) {
+		slow := hosts[2]
+		busy, quiet := slow.watchKey(t, b, "load"), slow.watchKey(t, b, "quiet")
+		slow.changeLinks(func(l *simnet.Link) { l.Rate = 50_000 })
+		time.Sleep(10 * time.Second)
+		slow.changeLinks(func(l *simnet.Link) { l.Rate = 300_000 })
+		if _, err := hosts[0].request(kv.Subject(b.Name, "quiet"), "", []byte("new")); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Second)
+		if quiet.Load() == 0 {
+			t.Error("the watcher of another key waits for the backlog")
+		}
+		time.Sleep(40 * time.Second)
+		if idle := time.Since(time.Unix(0, busy.Load())); slow.stream(b).PrefersLeader() || idle > time.Second {
+			t.Errorf("the follower has not caught up; the last delivery was %s ago", idle)
+		}
 	})
 }
 

@@ -11,8 +11,9 @@ const (
 	lagDelayed = 500 * time.Millisecond
 	lagBehind  = 3 * time.Second
 
-	// A follower's deficit is the time by which it has missed half of its leader's pace. It is a symptom from
-	// deficitFrom. A replica that trails under full load, or is catching up after a stall, has none.
+	// A follower's deficit is the time by which it has missed half of its leader's pace, or from a lag of lagStale the
+	// full pace. It is a symptom from deficitFrom. A replica that trails during a burst, or is catching up, has none.
+	lagStale    = 5 * time.Second
 	deficitFrom = 3 * time.Second
 	deficitMax  = 5 * time.Second
 
@@ -78,6 +79,9 @@ func (m *lagMeter) observe(now time.Time, passed time.Duration, applied uint64) 
 	if len(m.pending) > 0 {
 		m.lag = now.Sub(m.pending[0].at)
 	}
-	grown := min(m.lag-before, passed)
-	m.deficit = min(max(m.deficit+2*grown-passed, 0), deficitMax)
+	missed := min(m.lag-before, passed)
+	if m.lag < lagStale {
+		missed = 2*missed - passed
+	}
+	m.deficit = min(max(m.deficit+missed, 0), deficitMax)
 }

@@ -22,7 +22,7 @@ const (
 	DiskSlow          // fsyncs take much longer than on a majority
 	Sluggish          // it answers all peers late, because it lacks CPU time or loses packets
 	Frozen            // its Raft groups are blocked
-	Lagging           // a follower applies changes at less than half of its leader's pace
+	Lagging           // a follower keeps falling behind its leader
 )
 
 func (f Fault) String() string {

@@ -124,7 +124,6 @@ func TestOnlyAWorseServerIsSidelined(t *testing.T) {
 		{"busy", func(a, _, _ *server) { a.cpuWait, a.cpuShare = 200*ms, 2 }, None},
 		{"all have its quota", func(a, b, c *server) { a.cpuWait, a.cpuShare, a.cores, b.cores, c.cores = 90*ms, 0.1, 0.1, 0.1, 0.1 }, None},
 		{"bulk load", func(a, _, _ *server) { a.jitter, a.fullLinks = 200*ms, true }, None},
-		{"trails under full load", func(a, _, _ *server) { a.pace = 0.7 }, None},
 		{"a majority falls behind", func(a, b, _ *server) { a.pace, b.pace = 0.2, 0.2 }, None},
 		{"is being rebuilt", func(a, _, _ *server) { a.pace, a.joining = 0, true }, None},
 	} {
@@ -219,6 +218,22 @@ func TestChangingRoutesAreNoFault(t *testing.T) {
 			if got := m.run(time.Duration(7000+m.random.IntN(3000)) * ms); got != nil {
 				t.Fatalf("seed %d: sidelined %v", seed, got)
 			}
+		}
+	}
+}
+
+func TestTrailingFollowerIsSidelinedOnceItIsStale(t *testing.T) {
+	m := newModel(3, 1)
+	a := m.servers[0]
+	for _, step := range []struct {
+		pace      float64
+		length    time.Duration
+		sidelined bool
+	}{{0.7, 20 * time.Second, false}, {0.7, 20 * time.Second, true}, {1, time.Minute, true}, {2, 20 * time.Second, false}} {
+		a.pace = step.pace
+		m.run(step.length)
+		if a.view.Own.Sidelined != step.sidelined {
+			t.Errorf("%+v: %+v", step, a.view)
 		}
 	}
 }
