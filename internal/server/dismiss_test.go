@@ -1,6 +1,8 @@
 package server
 
 import (
+	"bufio"
+	"net"
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/broker"
@@ -41,4 +43,26 @@ func TestSlowServerAnswersRequestsInFlight(t *testing.T) {
 	if got := s.Closed()[0].Reason; got != "Server Not Keeping Up" {
 		t.Errorf("the reason is %q", got)
 	}
+}
+
+// A pipe cannot be half-closed, so its client would not notice that it should move.
+func TestSlowServerClosesAPipeImmediately(t *testing.T) {
+	s := start(t, Options{Cluster: "c"})
+	s.SetPeerURLs([]string{"127.0.0.1:1"})
+	near, far := net.Pipe()
+	defer near.Close()
+	if err := s.ServeInProcess(far, nil); err != nil {
+		t.Fatal(err)
+	}
+	p := &peer{t: t, nc: near, r: bufio.NewReader(near)}
+	p.readInfo()
+	p.send(quiet)
+	p.until()
+
+	c := s.connections()[0]
+	c.Dismiss(broker.DismissSlow)
+	if c.leaving.Load() != nil {
+		t.Error("the connection stays open for requests that get no reply")
+	}
+	p.rest()
 }

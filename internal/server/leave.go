@@ -68,8 +68,9 @@ func (c *conn) leave(reason Reason) {
 		return
 	}
 	a := c.client.Account()
-	// A client without an account has no request in flight, and a WebSocket cannot be half-closed.
-	if a == nil || c.kind == auth.WebSocket || !c.srv.hasPeers() {
+	// A client without an account has no request in flight. Without a half-close, as on a WebSocket or the HTTP API's
+	// pipe, the client would keep sending requests whose replies it never gets.
+	if a == nil || c.kind == auth.WebSocket || !c.sock.halfCloses() || !c.srv.hasPeers() {
 		c.end(reason)
 		return
 	}

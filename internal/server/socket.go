@@ -321,6 +321,12 @@ func (s *socket) hangUp() {
 	_, _ = both.CloseRead(), both.CloseWrite()
 }
 
+// halfCloses reports whether the peer notices finish.
+func (s *socket) halfCloses() bool {
+	_, ok := s.nc.(interface{ CloseWrite() error })
+	return ok || s.tls.Load() != nil
+}
+
 // finish tells the peer that nothing follows, if it still can. Nothing else writes any more.
 func (s *socket) finish() {
 	if secure := s.tls.Load(); secure != nil {
