@@ -66,6 +66,23 @@ func TestKustomization(t *testing.T) {
 	}
 }
 
+func TestEditedStoreDirStaysOnTheVolume(t *testing.T) {
+	_, all := newKubernetes(t)
+	var set struct {
+		Spec struct {
+			Template struct {
+				Spec struct{ Containers []struct{ Args []string } }
+			}
+		}
+	}
+	if err := yaml.Unmarshal([]byte(all["kubernetes/statefulset.yaml"]), &set); err != nil {
+		t.Fatal(err)
+	}
+	if args := set.Spec.Template.Spec.Containers[0].Args; !slices.Contains(args, "--store_dir=/data") {
+		t.Errorf("the server's arguments are %q", args)
+	}
+}
+
 func TestChangesOnKubernetes(t *testing.T) {
 	dir, before := newKubernetes(t)
 	expect := func(o Options, want ...string) {
