@@ -54,6 +54,9 @@ func (c Client) NewImport(ctx context.Context, bucket, scope string, entries map
 	if p.Changes, p.Leased = PlanImport(entries, wanted, prune); len(p.Changes) == 0 {
 		return p, nil
 	}
+	if err := p.checkInterrupted(entries, wanted); err != nil {
+		return nil, err
+	}
 	equal, size := maps.Clone(wanted), 0
 	for _, change := range p.Changes {
 		delete(equal, change.Key)

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
@@ -23,6 +25,30 @@ import (
 func (p *Import) Guarded() bool {
 	marks, _ := p.shapeChanges()
 	return len(marks) > 0
+}
+
+// checkInterrupted refuses to remove the mark of an unfinished import while keeping values that it wrote, because hosts
+// would then load a part of it.
+func (p *Import) checkInterrupted(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys) error {
+	changed := map[string]bool{}
+	for _, c := range p.Changes {
+		changed[c.Key] = true
+	}
+	for _, shape := range p.Changes {
+		if !keyfile.IsShapeKey(shape.Key) || !shape.Exists() || !keyfile.IsIncomplete(shape.Key, shape.Before.Value(), p.scope) ||
+			keyfile.IsIncomplete(shape.Key, shape.After, p.scope) {
+			continue
+		}
+		for _, key := range (keyfile.Keys{shape.Key: shape.Before.Value()}).Named(p.scope) {
+			_, inFile := wanted[key]
+			if kept := (Change{Before: entries[key]}); !inFile && !changed[key] && kept.Exists() && kept.revision() > shape.revision() {
+				return &cli.Error{Code: cli.ExitConflict,
+					Err:   fmt.Errorf("nothing was changed: an incomplete import or rollback has written %s, which the file lacks", key),
+					Hints: []string{"repeat that import or roll it back, or delete such keys with --prune " + cli.Words(p.scope)}}
+			}
+		}
+	}
+	return nil
 }
 
 // shapeChanges returns the writes of the first and the last step, in the same order.

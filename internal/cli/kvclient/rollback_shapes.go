@@ -159,12 +159,12 @@ func (plan *Rollback) restoreSection(shape Change, was api.PastEntry) error {
 
 var errShapeUnreadable = errors.New("its earlier value was purged, or cannot be read")
 
-// fenceImports makes the first transaction fail if an unfinished import writes more after the preview. The rollback would
-// otherwise remove the import's mark, but not those keys.
+// fenceImports makes the first transaction fail if a file that it changes is written after the preview. An import writes
+// only the keys that differ, so the rollback's own conditions could miss it, and leave a mixture of two versions.
 func (plan *Rollback) fenceImports(shapes []Change, now []api.PastEntry) {
 	previewed := newest(now).Revision
 	for _, shape := range shapes {
-		if keys, ok := subject.Intersect(plan.filter, fileKeys(shape.Key)); ok && keyfile.IsIncomplete(shape.Key, shape.After, keys) {
+		if keys, ok := subject.Intersect(plan.filter, fileKeys(shape.Key)); ok && subject.HasWildcard(keys) && plan.changesFile(shape.Key) {
 			plan.fences = append(plan.fences, natskv.Op{Key: keys, NoPutsAfter: &previewed, CheckOnly: true, NativeCheck: true})
 		}
 	}

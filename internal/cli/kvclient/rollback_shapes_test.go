@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -37,6 +38,7 @@ func TestLargeRollbackMarksTheShapeUntilItIsComplete(t *testing.T) {
 		plan, err := good.PlanRollback(b.ctx, filter)
 		b.check(err)
 		b.put("app.l.1549", "changed after the preview")
+		plan.fences = nil // The put stands for one that follows the first transaction.
 		done, err := good.Roll(b.ctx, plan)
 		if shape := b.current()[shapeKey]; err == nil || !keyfile.IsIncomplete(shapeKey, []byte(shape), filter) {
 			t.Fatalf("%s: the interrupted rollback left %s (%v)", filter, shape, err)
@@ -57,6 +59,61 @@ func TestLargeRollbackMarksTheShapeUntilItIsComplete(t *testing.T) {
 		_, err = b.at(done[len(done)-1].Revision).PlanRollback(b.ctx, filter)
 		if !strings.Contains(fmt.Sprint(err), "only a part") {
 			t.Errorf("%s: a rollback to the moment between the transactions: %v", filter, err)
+		}
+	}
+}
+
+// planNested plans an import of a JSON file below the prefix p.
+func (b *retainedBucket) planNested(text, prune string) (*Import, error) {
+	file, err := keyfile.Read([]byte(text), keyfile.Options{Format: keyfile.JSON, Prefix: "p", Nested: true, Flatten: true})
+	b.check(err)
+	entries, err := b.Entries(b.ctx, "B", "p.>", true)
+	b.check(err)
+	return b.NewImport(b.ctx, "B", "p.>", entries, file.Keys, prune)
+}
+
+func (b *retainedBucket) importNested(text, prune string) (revision uint64) {
+	plan, err := b.planNested(text, prune)
+	b.check(err)
+	results, err := plan.Apply(b.ctx)
+	b.check(err)
+	return results[len(results)-1].Revision
+}
+
+func TestRollbackConflictsWithAnImportAfterItsPreview(t *testing.T) {
+	t.Parallel()
+	b := startRetained(t, "memory")
+	first := b.at(b.importNested(`{"a":1,"b":1}`, ""))
+	b.importNested(`{"a":2,"b":1}`, "")
+	plan, err := first.PlanRollback(b.ctx, ">")
+	b.check(err)
+	b.importNested(`{"a":2,"b":3}`, "")
+	if _, err := first.Roll(b.ctx, plan); cli.ExitCode(err) != cli.ExitConflict {
+		t.Fatalf("the rollback left %v: %v", b.current(), err)
+	}
+
+	plan, err = first.PlanRollback(b.ctx, ">")
+	b.check(err)
+	b.put("outside", "1")
+	b.put("p.lock._cleat.queue", "{}")
+	_, err = first.Roll(b.ctx, plan)
+	b.check(err)
+}
+
+func TestImportDoesNotReleaseAPartOfAnother(t *testing.T) {
+	t.Parallel()
+	b := startRetained(t, "memory")
+	for _, repair := range []struct{ text, prune string }{{`{"a":2,"b":2}`, ""}, {`{"a":1}`, ""}, {`{"c":3}`, "p.>"}} {
+		b.importNested(`{"a":0,"b":0,"d":0}`, "p.>")
+		b.put("p._shape", string(keyfile.MarkIncomplete("p._shape", []byte(b.current()["p._shape"]), "p.>")))
+		b.put("p.a", "2")
+		b.put("p.unrelated", "1")
+		if _, err := b.planNested(`{"c":3}`, ""); cli.ExitCode(err) != cli.ExitConflict {
+			t.Fatalf("an import of another key: %v", err)
+		}
+		b.importNested(repair.text, repair.prune)
+		if keyfile.IsIncomplete("p._shape", []byte(b.current()["p._shape"]), "p.>") {
+			t.Errorf("%+v left the mark", repair)
 		}
 	}
 }
