@@ -75,6 +75,7 @@ func (e exportRun) render(ctx context.Context) (c *export.Content, entries map[s
 		inquiry := kvclient.Inquiry{Client: e.Client, Bucket: e.bucket, Filter: r.Filter}
 		_ = inquiry.Resolve(ctx, missing, fates, time.Time{}) // After a failure, the keys remain doubtful.
 		c.NoteMissing(keys, missing, fates)
+		r.NoteLostShape(ctx, c, inquiry, map[string]kvclient.Fate{})
 	}
 	maps.DeleteFunc(entries, func(key string, entry jetstream.KeyValueEntry) bool {
 		return entry.Operation() != jetstream.KeyValuePut || !subject.Match(r.Filter, key)

@@ -22,6 +22,7 @@ type Keeper struct {
 	following bool // a state has been accepted
 	last      version
 	fates     map[string]kvclient.Fate // of the missing keys that matter
+	shapeFate map[string]kvclient.Fate // see Renderer.NoteLostShape
 }
 
 // version describes the last accepted state. Before the first, it has what the existing file reveals.
@@ -64,6 +65,7 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 		}
 	}
 	c.NoteMissing(s.Keys, missing, k.fates)
+	r.NoteLostShape(ctx, c, s.Inquiry, k.shapeFate)
 	current := time.Now()
 	if k.following && s.Revision == k.last.revision { // The call is repeated, perhaps during an outage.
 		current = k.last.time
@@ -77,7 +79,7 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 // learn updates the fates. The first call also examines the existing file.
 func (k *Keeper) learn(s *kvclient.State) {
 	if k.fates == nil {
-		k.fates = map[string]kvclient.Fate{}
+		k.fates, k.shapeFate = map[string]kvclient.Fate{}, map[string]kvclient.Fate{}
 		k.last = version{keys: k.ExistingKeys(), shaped: hasMark(k.File.Path, shapedMark), whole: hasMark(k.File.Path, wholeMark)}
 		if info, err := os.Stat(k.File.Path); err == nil {
 			k.last.time = info.ModTime()

@@ -60,6 +60,19 @@ func TestWatchTellsLostKeysFromDeletedOnes(t *testing.T) {
 	}
 }
 
+func TestNewHostWarnsOfALostShape(t *testing.T) {
+	f := newFleet(t, jetstream.KeyValueConfig{Metadata: map[string]string{api.MetadataRetain: "1h"}})
+	f.apply(f.plan("app", `{"a":"x","b":"y"}`))
+	f.put("plain.a", "x")
+	f.expire("app._shape", "app.a", "plain.a")
+	if !f.newHost(nested("app")).awaitText(`{"a":"x"}`).warned {
+		t.Error("the host got a part of the file without a warning")
+	}
+	if f.newHost(nested("plain")).awaitText(`{"a":"x"}`).warned {
+		t.Error("keys that never had a shape cause a warning")
+	}
+}
+
 func TestRestartedWatchEmptiesItsFileOnlyAfterDeletes(t *testing.T) {
 	template, err := ParseTemplate("t", []byte("{{len .}}"))
 	if err != nil {

@@ -3,12 +3,14 @@
 package export
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
@@ -111,6 +113,19 @@ func (c *Content) NoteMissing(all keyfile.Keys, missing []string, fates map[stri
 	c.warn("the export lacks keys that its shape names, and they may be lost instead of deleted; restore them, "+
 		"or import the file again with --nested", doubtful)
 	c.Whole = len(doubtful) == 0 && len(all.Shapes()) > 0
+}
+
+// NoteLostShape warns if the retention window proves that the shape of a nested file was lost, because nothing names the
+// keys that were lost with it. fates keeps the answer between calls.
+func (r *Renderer) NoteLostShape(ctx context.Context, c *Content, q kvclient.Inquiry, fates map[string]kvclient.Fate) {
+	if !r.Nested || c.Shaped {
+		clear(fates)
+		return
+	}
+	key := keyfile.Join(r.Prefix, keyfile.ShapeKey)
+	if q.Resolve(ctx, []string{key}, fates, time.Time{}) == nil && fates[key].Cause == kvclient.Lost {
+		c.warn("the export may lack keys, because its shape is lost too; roll back, or import the file again with --nested", []string{key})
+	}
 }
 
 // Render returns the file for a bucket's keys.
