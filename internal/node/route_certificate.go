@@ -74,7 +74,7 @@ func (n *node) tryRouteCertificate(ctx context.Context) error {
 		go func() {
 			err := n.cluster.Transport.TryTLS(ctx, server, settings)
 			if err != nil {
-				err = t.UnusableForRoutes(fmt.Errorf("a new connection to server %q fails: %w", n.cluster.PeerName(server), err))
+				err = t.UnusableForRoutes(fmt.Errorf("a new connection to server %q fails, so check its certificate too: %w", n.cluster.PeerName(server), err))
 			}
 			verdicts <- err
 		}()
