@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -12,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // An import that is not one transaction has three steps if it has shapes:
@@ -27,24 +29,28 @@ func (p *Import) Guarded() bool {
 	return len(marks) > 0
 }
 
-// checkInterrupted refuses to remove the mark of an unfinished import while keeping values that it wrote, because hosts
-// would then load a part of it.
+// checkInterrupted refuses to remove the mark of an unfinished import or rollback while keeping values that it may have
+// written, because hosts would then load a part of it. A file with all keys of the marked shape counts as its repetition.
 func (p *Import) checkInterrupted(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys) error {
-	changed := map[string]bool{}
-	for _, c := range p.Changes {
-		changed[c.Key] = true
+	lacks := func(key string) bool {
+		_, inFile := wanted[key]
+		return !inFile
 	}
 	for _, shape := range p.Changes {
-		if !keyfile.IsShapeKey(shape.Key) || !shape.Exists() || !keyfile.IsIncomplete(shape.Key, shape.Before.Value(), p.scope) ||
-			keyfile.IsIncomplete(shape.Key, shape.After, p.scope) {
+		if !keyfile.IsShapeKey(shape.Key) || !shape.Exists() {
 			continue
 		}
-		for _, key := range (keyfile.Keys{shape.Key: shape.Before.Value()}).Named(p.scope) {
-			_, inFile := wanted[key]
-			if kept := (Change{Before: entries[key]}); !inFile && !changed[key] && kept.Exists() && kept.revision() > shape.revision() {
+		marked := keyfile.Keys{shape.Key: shape.Before.Value()}
+		removesMark := marked.Incomplete(p.scope) != "" && !keyfile.IsIncomplete(shape.Key, shape.After, p.scope)
+		if !removesMark || !slices.ContainsFunc(marked.Named(p.scope), lacks) {
+			continue
+		}
+		for _, key := range slices.Sorted(maps.Keys(Values(entries))) {
+			pruned := p.prune != "" && subject.Match(p.prune, key)
+			if e := entries[key]; e.Revision() > shape.revision() && lacks(key) && !pruned && !isLeased(e) && subject.Match(fileKeys(shape.Key), key) {
 				return &cli.Error{Code: cli.ExitConflict,
-					Err:   fmt.Errorf("nothing was changed: an incomplete import or rollback has written %s, which the file lacks", key),
-					Hints: []string{"repeat that import or roll it back, or delete such keys with --prune " + cli.Words(p.scope)}}
+					Err:   fmt.Errorf("nothing was changed: %s was written during an incomplete import or rollback, and the file lacks it", key),
+					Hints: []string{"repeat that command, roll it back, or delete such keys with --prune " + cli.Words(p.scope)}}
 			}
 		}
 	}

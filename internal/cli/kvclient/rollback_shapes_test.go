@@ -103,11 +103,16 @@ func TestRollbackConflictsWithAnImportAfterItsPreview(t *testing.T) {
 func TestImportDoesNotReleaseAPartOfAnother(t *testing.T) {
 	t.Parallel()
 	b := startRetained(t, "memory")
-	for _, repair := range []struct{ text, prune string }{{`{"a":2,"b":2}`, ""}, {`{"a":1}`, ""}, {`{"c":3}`, "p.>"}} {
-		b.importNested(`{"a":0,"b":0,"d":0}`, "p.>")
+	for _, repair := range []struct{ written, text, prune string }{
+		{"p.a", `{"a":2,"b":2}`, ""},
+		{"p.a", `{"a":1}`, ""},
+		{"p.a", `{"c":3}`, "p.>"},
+		{"p.restored", `{"a":2,"b":2}`, ""}, // A rollback writes keys that the marked shape does not name.
+	} {
+		b.importNested(`{"a":0,"b":0}`, "p.>")
 		b.put("p._shape", string(keyfile.MarkIncomplete("p._shape", []byte(b.current()["p._shape"]), "p.>")))
-		b.put("p.a", "2")
-		b.put("p.unrelated", "1")
+		b.put(repair.written, "2")
+		b.put("p.lock._cleat.queue", "{}")
 		if _, err := b.planNested(`{"c":3}`, ""); cli.ExitCode(err) != cli.ExitConflict {
 			t.Fatalf("an import of another key: %v", err)
 		}
