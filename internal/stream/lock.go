@@ -149,7 +149,7 @@ func (a *apply) addContender(q *Acquire, r *Result) error {
 		}
 	}
 	t := &a.s.locks
-	if t.crowded(&a.set.Config, a.tx) {
+	if t.removable(a.stamp, &a.set.Config, a.tx) {
 		if err := a.removeReleased(acquireRemovals); err != nil {
 			return err
 		}

@@ -65,11 +65,11 @@ func TestLockIgnoresDelayedRequests(t *testing.T) {
 
 	for _, id := range []string{"a", "never seen"} {
 		w.end(Release{ID: id, Final: true})
-		w.sweepAfter(api.LockDelayMax-time.Second, 0)
+		w.sweepAfter(api.LockDelayMax-time.Second, 1)
 		w.acquire(id)
 		w.expect(id, api.LockLost, "")
 	}
-	w.sweepAfter(2*time.Second, 0)
+	w.sweepAfter(2*time.Second, 1)
 	if n := w.s.AuxiliaryBytes(); n != 0 {
 		t.Errorf("the ids still take %d bytes", n)
 	}
@@ -133,9 +133,19 @@ func TestLockReleasedByForce(t *testing.T) {
 	w.expect("c", api.LockHeld, "")
 }
 
+// displace releases the locks that a bucket keeps for any time, so that the others go when they are due. It returns the
+// number of revisions in the bucket.
+func (w lockWorld) displace() uint64 {
+	for i := range releasedKeysMin {
+		w.hold(fmt.Sprint("a.kept.", i), time.Hour)
+	}
+	return w.engine.State().Msgs
+}
+
 func TestLockRemovesItsRevisions(t *testing.T) {
 	w := newLockWorld(t, withHistory)
-	w.hold("a.election", time.Hour)
+	kept := w.displace()
+	w.hold("a.election", time.Minute)
 	w.hold("a.election", 0)
 	for i := range 300 {
 		w.hold(fmt.Sprint("a.", i/3), 0)
@@ -143,19 +153,33 @@ func TestLockRemovesItsRevisions(t *testing.T) {
 	w.acquire("dead")
 	w.apply(EncodeLeases(KindLeaseExpire, w.status("dead").Lease))
 	w.acquire("a")
-	w.sweepAfter(releasedKeptMin-time.Second, 607)
-	w.sweepAfter(2*time.Second, 7)
+	w.sweepAfter(releasedKeptMin-time.Second, kept+607)
+	w.sweepAfter(2*time.Second, kept+7)
 	w.release("a")
-	w.sweepAfter(23*time.Hour, 4)
-	w.sweepAfter(time.Hour, 0)
+	w.sweepAfter(59*time.Minute, kept+4)
+	w.sweepAfter(time.Minute, kept)
 	w.acquire("a")
-	if token := w.status("a").Token; token != 609 {
+	if token := w.status("a").Token; token != kept+609 {
 		t.Errorf("the next token is %d", token)
 	}
 }
 
+func TestFewLocksKeepTheirMarkers(t *testing.T) {
+	w := newLockWorld(t, withHistory)
+	for i := range releasedKeysMin {
+		w.hold(fmt.Sprint("a.", i), 0)
+	}
+	w.sweepAfter(10*releasedKeptMax, 2*releasedKeysMin)
+
+	w.displace()
+	w.hold(lockKey, time.Hour)
+	w.sweepAfter(releasedKeptMax-(releasedKeysMin+1)*time.Hour, 2*releasedKeysMin+2)
+	w.sweepAfter(releasedKeptMax, 2*releasedKeysMin)
+}
+
 func TestLockRemovesNoOtherRevisions(t *testing.T) {
 	w := newLockWorld(t, withHistory)
+	w.displace()
 	w.write("a.before", "")
 	w.write("a.before", deleteLine)
 	for _, subj := range []string{"a.before", "a.between", "a.after", lockKey} {
@@ -169,10 +193,11 @@ func TestLockRemovesNoOtherRevisions(t *testing.T) {
 	w.sweepAfter(time.Hour, w.engine.State().Msgs-2)
 
 	w = newLockWorld(t, withHistory, func(c *api.StreamConfig) { c.SubjectDeleteMarkerTTL = time.Second })
+	kept := w.displace()
 	w.write(lockKey, "")
 	w.write(lockKey, deleteLine)
 	w.hold(lockKey, 0)
-	w.sweepAfter(time.Hour, 4)
+	w.sweepAfter(time.Hour, kept+4)
 }
 
 func TestLocksDoNotFillABucket(t *testing.T) {

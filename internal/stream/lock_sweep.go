@@ -20,6 +20,8 @@ const (
 	releasedKeptMin    = 10 * time.Second
 	releasedKeptMax    = 24 * time.Hour
 
+	// The last few keys keep their markers for any time, so a bucket with only a few locks never compacts one.
+	releasedKeysMin = 16
 	releasedKeysMax = 65_536
 
 	// The revisions that a command may remove. An acquire removes more than the two that its hold adds.
@@ -81,11 +83,11 @@ func (a *apply) retireID(subj, id string) {
 	}
 }
 
-// crowded reports whether released locks must go before they are due: there are too many, or the bucket is three quarters
-// full.
-func (t *LockTable) crowded(cfg *api.StreamConfig, r storage.Reader) bool {
+// removable reports whether the earliest released lock must go. It goes before it is due if there are too many, or if the
+// bucket is three quarters full.
+func (t *LockTable) removable(now int64, cfg *api.StreamConfig, r storage.Reader) bool {
 	n := t.released.size()
-	return n > releasedKeysMax ||
+	return n > releasedKeysMin && t.released.anyDue(now) || n > releasedKeysMax ||
 		n > 0 && cfg.MaxBytes > 0 && r.State().Bytes > uint64(cfg.MaxBytes)/4*3 ||
 		n > 0 && cfg.MaxMsgs > 0 && r.State().Msgs > uint64(cfg.MaxMsgs)/4*3
 }
@@ -99,7 +101,7 @@ func (s *Stream) NeedsLockSweep(now int64) bool {
 	case !t.safe.Load(): // Contenders from before the upgrade need the new rules too.
 		return t.bytes.Load() > 0
 	}
-	return t.final.anyDue(now) || t.released.anyDue(now) || t.crowded(cfg, s.engine)
+	return t.final.anyDue(now) || t.removable(now, cfg, s.engine)
 }
 
 // EncodeLockSweep returns a KindLockSweep command.
@@ -116,11 +118,11 @@ func (a *apply) applyLockSweep(_ []byte, r *Result) error {
 	return a.removeReleased(sweepRemovals)
 }
 
-// removeReleased removes up to limit revisions of released locks that are due, or that crowd the bucket.
+// removeReleased removes up to limit revisions of released locks.
 func (a *apply) removeReleased(limit uint64) error {
 	defer a.logRemovals()()
 	t := &a.s.locks
-	for limit > 0 && (t.released.anyDue(a.stamp) || t.crowded(&a.set.Config, a.tx)) {
+	for limit > 0 && t.removable(a.stamp, &a.set.Config, a.tx) {
 		run := t.released.earliest()
 		key, _ := a.tx.Subject(run.key)
 		// A key with other revisions is left to compaction, because the change log and mirrors treat a removal from the

@@ -114,7 +114,9 @@ func TestLockAgainstModel(t *testing.T) {
 		w := newLockWorld(t, func(c *api.StreamConfig) {
 			c.MaxMsgsPerSubject, c.SubjectDeleteMarkerTTL = int64(1+seed%2*4), time.Duration(seed/2%2)*time.Second
 		})
-		w.safe = seed%8 < 4
+		if w.safe = seed%8 < 4; w.safe {
+			w.displace()
+		}
 		var queue []string
 		var data uint64  // the revision of a value that no lock may replace
 		var token uint64 // the latest
