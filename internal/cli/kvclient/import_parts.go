@@ -30,7 +30,8 @@ func (p *Import) Guarded() bool {
 }
 
 // checkInterrupted refuses to remove the mark of an unfinished import or rollback while keeping values that it may have
-// written, because hosts would then load a part of it. A file with all keys of the marked shape counts as its repetition.
+// written or was about to delete, because hosts would then load a part of it. A file with all keys of the marked shape
+// counts as its repetition.
 func (p *Import) checkInterrupted(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys) error {
 	lacks := func(key string) bool {
 		_, inFile := wanted[key]
@@ -41,18 +42,36 @@ func (p *Import) checkInterrupted(entries map[string]jetstream.KeyValueEntry, wa
 			continue
 		}
 		marked := keyfile.Keys{shape.Key: shape.Before.Value()}
-		removesMark := marked.Incomplete(p.scope) != "" && !keyfile.IsIncomplete(shape.Key, shape.After, p.scope)
-		if !removesMark || !slices.ContainsFunc(marked.Named(p.scope), lacks) {
+		if marked.Incomplete(p.scope) == "" || keyfile.IsIncomplete(shape.Key, shape.After, p.scope) {
 			continue
 		}
-		for _, key := range slices.Sorted(maps.Keys(Values(entries))) {
-			pruned := p.prune != "" && subject.Match(p.prune, key)
-			if e := entries[key]; e.Revision() > shape.revision() && lacks(key) && !pruned && !isLeased(e) && subject.Match(fileKeys(shape.Key), key) {
-				return &cli.Error{Code: cli.ExitConflict,
-					Err:   fmt.Errorf("nothing was changed: %s was written during an incomplete import or rollback, and the file lacks it", key),
-					Hints: []string{"repeat that command, roll it back, or delete such keys with --prune " + cli.Words(p.scope)}}
+		// Of the keys that this import leaves alone: one with a value, and one written and one deleted since the mark.
+		var kept, written, deleted string
+		for _, key := range slices.Sorted(maps.Keys(entries)) {
+			e, pruned := entries[key], p.prune != "" && subject.Match(p.prune, key)
+			if !lacks(key) || pruned || isLeased(e) || !subject.Match(fileKeys(shape.Key), key) {
+				continue
+			}
+			switch later := e.Revision() > shape.revision(); {
+			case e.Operation() == jetstream.KeyValuePut && later:
+				kept, written = key, key
+			case e.Operation() == jetstream.KeyValuePut:
+				kept = key
+			case later:
+				deleted = key
 			}
 		}
+		var err error
+		switch {
+		case written != "" && slices.ContainsFunc(marked.Named(p.scope), lacks):
+			err = fmt.Errorf("%s was written during an incomplete import or rollback, and the file lacks it", written)
+		case deleted != "" && kept != "":
+			err = fmt.Errorf("an incomplete import or rollback has deleted %s but not %s, and the file lacks both", deleted, kept)
+		default:
+			continue
+		}
+		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("nothing was changed: %w", err),
+			Hints: []string{"repeat that command with the same options, roll it back, or delete such keys with --prune " + cli.Words(p.scope)}}
 	}
 	return nil
 }

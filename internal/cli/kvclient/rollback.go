@@ -261,8 +261,12 @@ func (c Past) commit(ctx context.Context, b *natskv.Bucket, plan *Rollback, batc
 	}
 	checks = slices.Concat(checks, plan.fences)
 	revision, err = b.Commit(ctx, slices.Concat(ops, checks))
-	if len(checks) > 0 && natskv.Permanent(err) && !natskv.WrongRevision(err) {
-		revision, err = b.Commit(ctx, ops)
+	ofKeys := slices.DeleteFunc(slices.Clone(checks), func(op natskv.Op) bool { return op.NoPutsAfter != nil })
+	for _, fewer := range [][]natskv.Op{ofKeys, nil} { // Before format 14, a server can check keys but no filter.
+		if len(fewer) < len(checks) && natskv.Permanent(err) && !natskv.WrongRevision(err) {
+			checks = fewer
+			revision, err = b.Commit(ctx, slices.Concat(ops, checks))
+		}
 	}
 	if err == nil {
 		plan.fences = nil

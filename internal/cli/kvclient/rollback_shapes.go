@@ -160,14 +160,23 @@ func (plan *Rollback) restoreSection(shape Change, was api.PastEntry) error {
 var errShapeUnreadable = errors.New("its earlier value was purged, or cannot be read")
 
 // fenceImports makes the first transaction fail if a file that it changes is written after the preview. An import writes
-// only the keys that differ, so the rollback's own conditions could miss it, and leave a mixture of two versions.
+// only the keys that differ, so the rollback's own conditions could miss it, and leave a mixture of two versions. An
+// import that only deletes keys shows in the shape.
 func (plan *Rollback) fenceImports(shapes []Change, now []api.PastEntry) {
 	previewed := newest(now).Revision
 	for _, shape := range shapes {
 		if keys, ok := subject.Intersect(plan.filter, fileKeys(shape.Key)); ok && subject.HasWildcard(keys) && plan.changesFile(shape.Key) {
 			plan.fences = append(plan.fences, natskv.Op{Key: keys, NoPutsAfter: &previewed, CheckOnly: true, NativeCheck: true})
+			if plan.indexOf(shape.Key) < 0 {
+				plan.fences = append(plan.fences, unchanged(shape))
+			}
 		}
 	}
+}
+
+// unchanged returns the condition that a key still has the revision that a change expects.
+func unchanged(c Change) natskv.Op {
+	return natskv.Op{Key: c.Key, Revision: new(c.revision()), CheckOnly: true, NativeCheck: true}
 }
 
 // guard plans a mark for each existing shape whose file changes, and moves all shapes to the end of the changes.
@@ -221,7 +230,7 @@ func shapeChecks(remaining []Change) (checks []natskv.Op) {
 			break
 		}
 		if c.Exists() {
-			checks = append(checks, natskv.Op{Key: c.Key, Revision: new(c.revision()), CheckOnly: true, NativeCheck: true})
+			checks = append(checks, unchanged(c))
 		}
 	}
 	return checks

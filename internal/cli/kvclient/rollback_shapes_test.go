@@ -84,15 +84,19 @@ func TestRollbackConflictsWithAnImportAfterItsPreview(t *testing.T) {
 	t.Parallel()
 	b := startRetained(t, "memory")
 	first := b.at(b.importNested(`{"a":1,"b":1}`, ""))
-	b.importNested(`{"a":2,"b":1}`, "")
-	plan, err := first.PlanRollback(b.ctx, ">")
-	b.check(err)
-	b.importNested(`{"a":2,"b":3}`, "")
-	if _, err := first.Roll(b.ctx, plan); cli.ExitCode(err) != cli.ExitConflict {
-		t.Fatalf("the rollback left %v: %v", b.current(), err)
+	for _, late := range []string{`{"a":2,"b":3}`, `{"a":2}`} {
+		for _, filter := range []string{">", "p.>"} {
+			b.importNested(`{"a":2,"b":1}`, "")
+			plan, err := first.PlanRollback(b.ctx, filter)
+			b.check(err)
+			b.importNested(late, "p.>")
+			if _, err := first.Roll(b.ctx, plan); cli.ExitCode(err) != cli.ExitConflict {
+				t.Fatalf("after %s, the rollback of %s left %v: %v", late, filter, b.current(), err)
+			}
+		}
 	}
 
-	plan, err = first.PlanRollback(b.ctx, ">")
+	plan, err := first.PlanRollback(b.ctx, ">")
 	b.check(err)
 	b.put("outside", "1")
 	b.put("p.lock._cleat.queue", "{}")
@@ -115,6 +119,30 @@ func TestImportDoesNotReleaseAPartOfAnother(t *testing.T) {
 		b.put("p.lock._cleat.queue", "{}")
 		if _, err := b.planNested(`{"c":3}`, ""); cli.ExitCode(err) != cli.ExitConflict {
 			t.Fatalf("an import of another key: %v", err)
+		}
+		b.importNested(repair.text, repair.prune)
+		if keyfile.IsIncomplete("p._shape", []byte(b.current()["p._shape"]), "p.>") {
+			t.Errorf("%+v left the mark", repair)
+		}
+	}
+}
+
+func TestImportDoesNotReleaseAHalfPrunedFile(t *testing.T) {
+	t.Parallel()
+	b := startRetained(t, "memory")
+	for _, repair := range []struct{ text, prune string }{
+		{`{"a":1}`, "p.>"},
+		{`{"a":1}`, "p.old.>"}, // The interrupted import may have had this filter.
+		{`{"a":0,"old":{"x":0,"y":0}}`, ""},
+	} {
+		b.importNested(`{"a":0,"other":0,"old":{"x":0,"y":0}}`, "p.>")
+		file, err := keyfile.Read([]byte(`{"a":1}`), keyfile.Options{Format: keyfile.JSON, Prefix: "p", Nested: true, Flatten: true})
+		b.check(err)
+		b.put("p._shape", string(keyfile.MarkIncomplete("p._shape", file.Keys["p._shape"], "p.>")))
+		b.put("p.a", "1")
+		b.check(b.store.Delete(b.ctx, "p.old.x"))
+		if _, err := b.planNested(`{"a":1}`, ""); cli.ExitCode(err) != cli.ExitConflict {
+			t.Fatalf("the repetition without --prune: %v", err)
 		}
 		b.importNested(repair.text, repair.prune)
 		if keyfile.IsIncomplete("p._shape", []byte(b.current()["p._shape"]), "p.>") {
