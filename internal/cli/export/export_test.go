@@ -34,6 +34,13 @@ func TestTemplate(t *testing.T) {
 	}
 }
 
+// keepsMarks reports whether files have the extended attributes from which a restarted watch knows their shape.
+func keepsMarks(t *testing.T) bool {
+	probe := t.TempDir()
+	setMark(probe, shapedMark, "1")
+	return readMark(probe, shapedMark) != ""
+}
+
 func TestKeeperRemembersTheShape(t *testing.T) {
 	file := File{Path: filepath.Join(t.TempDir(), "a.json")}
 	r := &Renderer{Filter: ">", Format: keyfile.JSON, Nested: true}
@@ -45,8 +52,7 @@ func TestKeeperRemembersTheShape(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	probe := t.TempDir()
-	if setMark(probe, shapedMark, true); hasMark(probe, shapedMark) { // With extended attributes, a restarted watch knows it too.
+	if keepsMarks(t) {
 		keepers = append(keepers, &Keeper{Renderer: r, File: file})
 	}
 	for i, k := range keepers {

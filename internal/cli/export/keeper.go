@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Keeper renders the successive states of a watch, and refuses those that result from an accident instead of a write.
@@ -31,7 +32,8 @@ type version struct {
 	missing       []string // sorted; see Renderer.Missing
 	shapes        keyfile.Keys
 	losses        int
-	shaped, whole bool // see Content
+	shaped, whole bool   // see Content
+	enclosing     string // see Content
 	revision      uint64
 	time          time.Time // at which the bucket had these keys
 }
@@ -66,13 +68,16 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 	}
 	c.NoteMissing(s.Keys, missing, k.fates)
 	r.NoteLostShape(ctx, c, s.Inquiry, k.shapeFate)
+	if k.last.enclosing != "" && !c.Shaped && !keys.Empty() {
+		c.warn("names and types are now inferred, because the shape no longer describes this section", []string{k.last.enclosing})
+	}
 	current := time.Now()
 	if k.following && s.Revision == k.last.revision { // The call is repeated, perhaps during an outage.
 		current = k.last.time
 	}
 	k.following = true
 	k.last = version{keys: k.matching(s.Keys), missing: missing, shapes: s.Keys.Shapes(), losses: s.Losses,
-		shaped: c.Shaped, whole: c.Whole, revision: s.Revision, time: current}
+		shaped: c.Shaped, whole: c.Whole, enclosing: c.Enclosing, revision: s.Revision, time: current}
 	return c, nil
 }
 
@@ -80,7 +85,8 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 func (k *Keeper) learn(s *kvclient.State) {
 	if k.fates == nil {
 		k.fates, k.shapeFate = map[string]kvclient.Fate{}, map[string]kvclient.Fate{}
-		k.last = version{keys: k.ExistingKeys(), shaped: hasMark(k.File.Path, shapedMark), whole: hasMark(k.File.Path, wholeMark)}
+		k.last = version{keys: k.ExistingKeys(), shaped: readMark(k.File.Path, shapedMark) != "",
+			whole: readMark(k.File.Path, wholeMark) != "", enclosing: readMark(k.File.Path, enclosingMark)}
 		if info, err := os.Stat(k.File.Path); err == nil {
 			k.last.time = info.ModTime()
 		}
@@ -128,7 +134,10 @@ func (k *Keeper) checkRemainder(ctx context.Context, s *kvclient.State, keys key
 	case suspect && keys.Empty():
 		reason = held("no key matches %s%s", r.Filter, since)
 	case r.Nested && !r.shaped(keys) && k.last.shaped:
-		shape := cmp.Or(k.last.shapes.Covering(r.Filter), keyfile.Join(r.Prefix, keyfile.ShapeKey))
+		if dropped, err := k.sectionDropped(ctx, s); dropped || err != nil {
+			return err
+		}
+		shape := cmp.Or(k.last.enclosing, k.last.shapes.Covering(r.Filter), keyfile.Join(r.Prefix, keyfile.ShapeKey))
 		reason = held("the shape %s has vanished%s: import the file again with --nested", shape, since)
 		if !keys.Empty() {
 			return reason // Even if the shape was deleted, the remaining keys would change their types.
@@ -142,6 +151,21 @@ func (k *Keeper) checkRemainder(ctx context.Context, s *kvclient.State, keys key
 		return err
 	}
 	return reason
+}
+
+// sectionDropped reports whether the enclosing shape still exists, but no longer describes the file. That is the result
+// of a write, so the file follows the keys that remain.
+func (k *Keeper) sectionDropped(ctx context.Context, s *kvclient.State) (bool, error) {
+	key, keys, q := k.last.enclosing, s.Keys, s.Inquiry
+	if _, read := keys[key]; key != "" && !read { // A restarted watch reads only the section.
+		entries, err := q.Client.Entries(ctx, q.Bucket, key, true)
+		if err != nil && !natskv.Denied(err) {
+			return false, err
+		}
+		keys = kvclient.Values(entries)
+	}
+	_, exists := keys[key]
+	return exists && keys.Covering(k.Renderer.Filter) == "", nil
 }
 
 // provesDeletes reports whether keys of the file have gone, and all of those were deleted.

@@ -133,6 +133,31 @@ func TestDeletedSectionLeavesNothing(t *testing.T) {
 	h.awaitText("{}")
 }
 
+func TestSectionOutlivesItsPartOfTheShape(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		f := newFleet(t, jetstream.KeyValueConfig{})
+		f.apply(f.plan("app", `{"a":1,"db":{"v":"1"}}`))
+		running, stopped := f.newHost(nested("app.db")), f.newHost(nested("app.db"))
+		running.awaitText(`{"v":"1"}`)
+		stopped.awaitText(`{"v":"1"}`)
+		stopped.halt()
+		if lost {
+			f.purge("app._shape")
+		} else { // as a rollback or an import without --prune does
+			f.put("app._shape", `{"cleat_shape":1,"type":"mapping"}`)
+		}
+		f.put("app.db.v", "new")
+		stopped.start()
+		for _, h := range []*host{running, stopped} {
+			if lost && (h == running || keepsMarks(t)) {
+				h.awaitHold()
+			} else {
+				h.awaitText(`{"v":"new"}`)
+			}
+		}
+	}
+}
+
 // gate is a dialer that can be closed.
 type gate struct{ closed atomic.Bool }
 

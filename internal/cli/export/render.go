@@ -35,12 +35,13 @@ type Renderer struct {
 
 // Content is a rendered file.
 type Content struct {
-	Data     []byte
-	Keys     int
-	Shaped   bool     // a shape gave it its structure
-	Whole    bool     // it has every key that a shape names, except deleted ones
-	Omitted  []string // the quoted keys that a flat format cannot hold
-	Warnings []Warning
+	Data      []byte
+	Keys      int
+	Shaped    bool     // a shape gave it its structure
+	Enclosing string   // the key of that shape, if the file is a section of it
+	Whole     bool     // it has every key that a shape names, except deleted ones
+	Omitted   []string // the quoted keys that a flat format cannot hold
+	Warnings  []Warning
 }
 
 // Warning names the keys that the file's reader may misread.
@@ -137,6 +138,9 @@ func (r *Renderer) Render(all keyfile.Keys) (c *Content, err error) {
 		c.Data, err = r.Template.execute(keys)
 	case r.Nested:
 		_, ownShape := all[keyfile.Join(r.Prefix, keyfile.ShapeKey)]
+		if !ownShape {
+			c.Enclosing = all.Covering(keyfile.Join(r.Prefix, ">"))
+		}
 		c.Data, err = keyfile.Nesting{Format: r.Format, Prefix: r.Prefix, Section: !ownShape, Selects: r.matches}.Marshal(keys)
 	case r.Format != Raw:
 		err = r.renderFlat(c, keys)

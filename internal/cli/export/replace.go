@@ -18,11 +18,11 @@ import (
 // newFileMode lets only the owner read a new file, because values may be secrets.
 const newFileMode = 0o600
 
-// Extended attributes keep Content.Shaped and Content.Whole for a restarted watch. A comment could not serve, because JSON
-// has none.
+// Extended attributes keep these fields of Content for a restarted watch. A comment could not serve, because JSON has none.
 const (
-	shapedMark = "user.cleat.shaped"
-	wholeMark  = "user.cleat.whole"
+	shapedMark    = "user.cleat.shaped"
+	wholeMark     = "user.cleat.whole"
+	enclosingMark = "user.cleat.enclosing"
 )
 
 // ErrCheck marks the failure of File.Check.
@@ -48,9 +48,11 @@ func (f File) Replace(c *Content) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	for mark, set := range map[string]bool{shapedMark: c.Shaped, wholeMark: c.Whole} { // order: they are independent
-		if set != hasMark(f.Path, mark) {
-			setMark(f.Path, mark, set)
+	flag := map[bool]string{true: "1"}
+	marks := map[string]string{shapedMark: flag[c.Shaped], wholeMark: flag[c.Whole], enclosingMark: c.Enclosing}
+	for mark, value := range marks { // order: they are independent
+		if value != readMark(f.Path, mark) {
+			setMark(f.Path, mark, value)
 		}
 	}
 	return changed, nil

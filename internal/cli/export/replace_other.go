@@ -9,6 +9,6 @@ func copyAttributes(*os.File, string) error { return nil }
 // copyAccess does nothing: the new file inherits its access rights from the directory.
 func copyAccess(*os.File, string, os.FileInfo) error { return nil }
 
-func setMark(string, string, bool) {}
+func setMark(_, _, _ string) {}
 
-func hasMark(string, string) bool { return false }
+func readMark(_, _ string) string { return "" }

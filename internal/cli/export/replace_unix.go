@@ -72,15 +72,19 @@ func copyAccess(f *os.File, path string, info os.FileInfo) error {
 }
 
 // setMark ignores errors, because some file systems have no extended attributes.
-func setMark(path, mark string, set bool) {
-	if set {
-		_ = unix.Setxattr(path, mark, []byte("1"), 0)
+func setMark(path, mark, value string) {
+	if value != "" {
+		_ = unix.Setxattr(path, mark, []byte(value), 0)
 	} else {
 		_ = unix.Removexattr(path, mark)
 	}
 }
 
-func hasMark(path, mark string) bool {
-	_, err := unix.Getxattr(path, mark, nil)
-	return err == nil
+func readMark(path, mark string) string {
+	buf := make([]byte, attributeBytesMax)
+	n, err := unix.Getxattr(path, mark, buf)
+	if err != nil {
+		return ""
+	}
+	return string(buf[:n])
 }
