@@ -160,8 +160,8 @@ func (plan *Rollback) restoreSection(shape Change, was api.PastEntry) error {
 var errShapeUnreadable = errors.New("its earlier value was purged, or cannot be read")
 
 // fenceImports makes the first transaction fail if a file that it changes is written after the preview. An import writes
-// only the keys that differ, so the rollback's own conditions could miss it, and leave a mixture of two versions. An
-// import that only deletes keys shows in the shape.
+// only the keys that differ, so the rollback's own conditions could miss it, and leave a mixture of two versions.
+// Before format 14, only the check of the shape takes effect.
 func (plan *Rollback) fenceImports(shapes []Change, now []api.PastEntry) {
 	previewed := newest(now).Revision
 	for _, shape := range shapes {
