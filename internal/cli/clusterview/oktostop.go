@@ -110,7 +110,7 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 		case v.Name == "", g.Replicas == 1 && g.on(name):
 			r.Offline = append(r.Offline, g.name())
 		case g.Replicas > 1:
-			if why := v.quorumWithout(name, g.Leader, g.Members, g.Replicas, false); why != "" {
+			if why := v.quorumWithout(name, g.Leader, v.confirmedMembers(g), g.Replicas, false); why != "" {
 				r.Blockers = append(r.Blockers, g.name().String()+" "+why)
 			}
 		}
@@ -124,6 +124,20 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 func (v *View) mayHideStreams(name string) bool {
 	online := func(p *api.PeerInfo) bool { return p.Name == name && !p.Offline }
 	return v.Server(name).streamsUnknown && v.Meta != nil && (v.Meta.Leader == name || slices.ContainsFunc(v.Meta.Others, online))
+}
+
+// confirmedMembers returns the followers of a group. One that trails is not current while its own server reports a
+// problem with the stream. The leader tolerates a lag of some entries, but a slow link may need minutes for large ones.
+func (v *View) confirmedMembers(g *Group) (members []*api.PeerInfo) {
+	aboutGroup := func(p monitor.HealthProblem) bool { return p.Account == g.Account && p.Stream == g.Stream }
+	for _, m := range g.Members {
+		if s := v.Server(m.Name); m.Lag > 0 && s != nil && s.health != nil && slices.ContainsFunc(s.health.Errors, aboutGroup) {
+			m = new(*m)
+			m.Current = false
+		}
+		members = append(members, m)
+	}
+	return members
 }
 
 // on reports whether a server has a replica of the group.
