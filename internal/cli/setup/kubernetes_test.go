@@ -83,6 +83,13 @@ func TestEditedStoreDirStaysOnTheVolume(t *testing.T) {
 	}
 }
 
+func TestFinishedRolloutCannotBeUndone(t *testing.T) {
+	_, all := newKubernetes(t)
+	if !strings.Contains(all["kubernetes/statefulset.yaml"], "\n  revisionHistoryLimit: 0\n") {
+		t.Error("the StatefulSet keeps revisions with revoked passwords")
+	}
+}
+
 func TestChangesOnKubernetes(t *testing.T) {
 	dir, before := newKubernetes(t)
 	expect := func(o Options, want ...string) {

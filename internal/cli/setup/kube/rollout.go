@@ -92,7 +92,8 @@ func (a *applier) roll(ctx context.Context) error {
 		})
 		if err != nil {
 			return &cli.Error{Code: cli.ExitGeneral, Err: err, Hints: []string{
-				"to restart the outdated pods together, at the cost of an outage, add --quorum-lost",
+				"if a restarted pod fails because of this change, correct the change and apply again",
+				"only if another server stays down or the authority is new, add --quorum-lost, which restarts all outdated pods together",
 				"if most volumes are lost, the pods wait for --recover or --new-cluster; see docs/kubernetes.md"}}
 		}
 		if next == "" {
