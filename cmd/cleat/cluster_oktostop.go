@@ -37,6 +37,9 @@ func (r *clusterRun) okToStop(ctx context.Context, server string, forGood bool) 
 	if err != nil {
 		return err
 	}
+	if err := r.cluster.AwaitFollowers(ctx, v); err != nil {
+		return err
+	}
 	r.cluster.ProbeDisks(ctx, v)
 	report, err := v.OKToStop(server, forGood)
 	if err != nil {

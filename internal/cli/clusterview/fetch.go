@@ -237,11 +237,15 @@ func (v *View) addUnreachable(peers []*api.PeerInfo) {
 // addStreams records each stream as its leader reports it, or as any replica does if there is no leader.
 func (v *View) addStreams(held []reply[monitor.Jsz]) {
 	type key struct{ account, stream string }
-	found := make(map[key]*Group)
+	found, applied := make(map[key]*Group), make(map[key]map[string]uint64)
 	for _, h := range held {
 		for _, a := range h.Data.Accounts {
 			for _, s := range a.Streams {
 				k, c := key{cmp.Or(a.ID, a.Name), s.Name}, s.Cluster
+				if applied[k] == nil {
+					applied[k] = make(map[string]uint64)
+				}
+				applied[k][h.Server.Name] = s.State.LastSeq
 				leads := c != nil && c.Leader == h.Server.Name && (s.Leading || h.Data.Membership == nil)
 				if c == nil || found[k] != nil && !leads && (found[k].Leader != "" || v.brokenLink(c.Leader) == "") {
 					continue
@@ -256,7 +260,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 				if s.Window != nil {
 					g.windowBytes = s.Window.Bytes
 				}
-				g.mirror, g.sources = s.Mirror, s.Sources
+				g.mirror, g.sources, g.applied = s.Mirror, s.Sources, applied[k]
 				found[k] = g
 			}
 		}

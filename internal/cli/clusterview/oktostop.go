@@ -8,11 +8,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/monitor"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // metaVotersMax is the maximum number of voters in the meta group. Any further servers are learners.
@@ -68,6 +70,43 @@ func (c Client) ProbeDisks(ctx context.Context, v *View) {
 	all.Wait()
 }
 
+// AwaitFollowers gives the followers three seconds to apply what their leaders had in the view. Those that do not are no
+// longer current. A leader tolerates a lag of some entries, but a slow link may need minutes for large ones.
+func (c Client) AwaitFollowers(ctx context.Context, v *View) error {
+	behind := v.trailing(v)
+	for _, pause := range []time.Duration{100 * time.Millisecond, 900 * time.Millisecond, 2 * time.Second} {
+		if len(behind) == 0 || !loop.Sleep(ctx, pause) {
+			break
+		}
+		later, err := c.Fetch(ctx)
+		if err != nil {
+			return err
+		}
+		behind = v.trailing(later)
+	}
+	for _, m := range behind {
+		m.Current = false
+	}
+	return nil
+}
+
+// trailing returns the current followers that, in a later view, still lack a revision that their leader has in v.
+func (v *View) trailing(later *View) (behind []*api.PeerInfo) {
+	type key struct{ account, stream string }
+	applied := make(map[key]map[string]uint64, len(later.Groups))
+	for _, g := range later.Groups {
+		applied[key{g.accountID, g.Stream}] = g.applied
+	}
+	for _, g := range v.Groups {
+		for _, m := range g.Members {
+			if m.Current && m.Lag > 0 && applied[key{g.accountID, g.Stream}][m.Name] < g.applied[g.Leader] {
+				behind = append(behind, m)
+			}
+		}
+	}
+	return behind
+}
+
 // OKToStop reports whether every replicated group keeps a caught-up quorum without the named server. forGood means that
 // the server will not return; a stream whose only replica is on it then blocks the stop too. Streams that are already
 // lost are ignored.
@@ -110,7 +149,7 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 		case v.Name == "", g.Replicas == 1 && g.on(name):
 			r.Offline = append(r.Offline, g.name())
 		case g.Replicas > 1:
-			if why := v.quorumWithout(name, g.Leader, v.confirmedMembers(g), g.Replicas, false); why != "" {
+			if why := v.quorumWithout(name, g.Leader, g.Members, g.Replicas, false); why != "" {
 				r.Blockers = append(r.Blockers, g.name().String()+" "+why)
 			}
 		}
@@ -124,20 +163,6 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 func (v *View) mayHideStreams(name string) bool {
 	online := func(p *api.PeerInfo) bool { return p.Name == name && !p.Offline }
 	return v.Server(name).streamsUnknown && v.Meta != nil && (v.Meta.Leader == name || slices.ContainsFunc(v.Meta.Others, online))
-}
-
-// confirmedMembers returns the followers of a group. One that trails is not current while its own server reports a
-// problem with the stream. The leader tolerates a lag of some entries, but a slow link may need minutes for large ones.
-func (v *View) confirmedMembers(g *Group) (members []*api.PeerInfo) {
-	aboutGroup := func(p monitor.HealthProblem) bool { return p.Account == g.Account && p.Stream == g.Stream }
-	for _, m := range g.Members {
-		if s := v.Server(m.Name); m.Lag > 0 && s != nil && s.health != nil && slices.ContainsFunc(s.health.Errors, aboutGroup) {
-			m = new(*m)
-			m.Current = false
-		}
-		members = append(members, m)
-	}
-	return members
 }
 
 // on reports whether a server has a replica of the group.

@@ -14,13 +14,6 @@ func TestOKToStop(t *testing.T) {
 		return func(v *View) { v.Groups[0].Members = members }
 	}
 	current := func(name string) *api.PeerInfo { return &api.PeerInfo{Name: name, Current: true} }
-	trails := func(problemWith int) func(*View) {
-		return func(v *View) {
-			bucket(current("n2"), &api.PeerInfo{Name: "n3", Current: true, Lag: 40})(v)
-			g := v.Groups[problemWith]
-			v.Server("n3").health = &monitor.Healthz{Errors: []monitor.HealthProblem{{Account: g.Account, Stream: g.Stream}}}
-		}
-	}
 	for name, c := range map[string]struct {
 		change  func(*View)
 		server  string
@@ -28,28 +21,26 @@ func TestOKToStop(t *testing.T) {
 		ok      bool
 		says    string
 	}{
-		"healthy":                   {func(*View) {}, "n1", true, true, "[] []"},
-		"one replica":               {func(*View) {}, "n3", false, true, "stream one of account A"},
-		"one replica for good":      {func(*View) {}, "n3", true, false, "stream one of account A"},
-		"streams unknown":           {func(v *View) { v.Server("n2").streamsUnknown = true }, "n2", true, false, "n2 did not report its streams"},
-		"streams unknown, returns":  {func(v *View) { v.Server("n2").streamsUnknown = true }, "n2", false, true, "[] []"},
-		"lost already":              {func(v *View) { v.Groups[1].Lost = "gone" }, "n3", true, true, "[] []"},
-		"another lags":              {bucket(current("n2"), &api.PeerInfo{Name: "n3"}), "n2", false, false, "bucket b would have 1 caught-up replica and needs 2"},
-		"another is catching up":    {trails(0), "n2", false, false, "server n3 is behind"},
-		"another trails under load": {trails(1), "n2", false, true, "[] []"},
-		"itself lags":               {bucket(&api.PeerInfo{Name: "n2"}, current("n3")), "n2", false, true, "[] []"},
-		"another did not answer":    {func(v *View) { v.Server("n3").Online = false }, "n2", false, false, "the meta group would have 1"},
-		"another is being rebuilt":  {bucket(current("n2"), &api.PeerInfo{Name: "n3", Offline: true}, current("n3")), "n2", false, false, "bucket b"},
-		"itself is being rebuilt":   {bucket(&api.PeerInfo{Name: "n2", Offline: true}, current("n3"), &api.PeerInfo{Name: "n2"}), "n2", false, true, "[] []"},
-		"another is full":           {func(v *View) { v.Server("n3").DiskFull = true }, "n2", false, false, "1 caught-up replica with free disk space"},
-		"the leader is full":        {func(v *View) { v.Server("n1").DiskFull = true }, "n2", false, false, "bucket b"},
-		"itself is full":            {func(v *View) { v.Server("n2").DiskFull = true }, "n2", false, true, "[] []"},
-		"the leader hangs":          {func(v *View) { v.Server("n1").stalled = true }, "n2", false, false, "n1 did not confirm an fsync"},
-		"itself hangs":              {func(v *View) { v.Server("n2").stalled = true }, "n2", false, true, "[] []"},
-		"the others are cut":        {func(v *View) { v.Server("n1").Warnings = []monitor.HealthWarning{{Peer: "n3"}} }, "n2", false, false, "a link between n1, n3"},
-		"two replicas":              {func(v *View) { v.Groups[0].Replicas = 2; bucket(current("n2"))(v) }, "n2", false, false, "bucket b"},
-		"no leader":                 {func(v *View) { v.Groups[0].Leader = "" }, "n2", false, false, "bucket b has no leader"},
-		"no meta leader":            {func(v *View) { v.Meta.Leader = "" }, "n2", false, false, "the meta group has no leader"},
+		"healthy":                  {func(*View) {}, "n1", true, true, "[] []"},
+		"one replica":              {func(*View) {}, "n3", false, true, "stream one of account A"},
+		"one replica for good":     {func(*View) {}, "n3", true, false, "stream one of account A"},
+		"streams unknown":          {func(v *View) { v.Server("n2").streamsUnknown = true }, "n2", true, false, "n2 did not report its streams"},
+		"streams unknown, returns": {func(v *View) { v.Server("n2").streamsUnknown = true }, "n2", false, true, "[] []"},
+		"lost already":             {func(v *View) { v.Groups[1].Lost = "gone" }, "n3", true, true, "[] []"},
+		"another lags":             {bucket(current("n2"), &api.PeerInfo{Name: "n3"}), "n2", false, false, "bucket b would have 1 caught-up replica and needs 2"},
+		"itself lags":              {bucket(&api.PeerInfo{Name: "n2"}, current("n3")), "n2", false, true, "[] []"},
+		"another did not answer":   {func(v *View) { v.Server("n3").Online = false }, "n2", false, false, "the meta group would have 1"},
+		"another is being rebuilt": {bucket(current("n2"), &api.PeerInfo{Name: "n3", Offline: true}, current("n3")), "n2", false, false, "bucket b"},
+		"itself is being rebuilt":  {bucket(&api.PeerInfo{Name: "n2", Offline: true}, current("n3"), &api.PeerInfo{Name: "n2"}), "n2", false, true, "[] []"},
+		"another is full":          {func(v *View) { v.Server("n3").DiskFull = true }, "n2", false, false, "1 caught-up replica with free disk space"},
+		"the leader is full":       {func(v *View) { v.Server("n1").DiskFull = true }, "n2", false, false, "bucket b"},
+		"itself is full":           {func(v *View) { v.Server("n2").DiskFull = true }, "n2", false, true, "[] []"},
+		"the leader hangs":         {func(v *View) { v.Server("n1").stalled = true }, "n2", false, false, "n1 did not confirm an fsync"},
+		"itself hangs":             {func(v *View) { v.Server("n2").stalled = true }, "n2", false, true, "[] []"},
+		"the others are cut":       {func(v *View) { v.Server("n1").Warnings = []monitor.HealthWarning{{Peer: "n3"}} }, "n2", false, false, "a link between n1, n3"},
+		"two replicas":             {func(v *View) { v.Groups[0].Replicas = 2; bucket(current("n2"))(v) }, "n2", false, false, "bucket b"},
+		"no leader":                {func(v *View) { v.Groups[0].Leader = "" }, "n2", false, false, "bucket b has no leader"},
+		"no meta leader":           {func(v *View) { v.Meta.Leader = "" }, "n2", false, false, "the meta group has no leader"},
 	} {
 		v := sampleView()
 		v.Meta.Others = []*api.PeerInfo{current("n2"), current("n3")}
@@ -64,6 +55,21 @@ func TestOKToStop(t *testing.T) {
 	}
 	if _, err := sampleView().OKToStop("n9", false); err == nil {
 		t.Error("an unknown server is accepted")
+	}
+}
+
+func TestFollowerTrailsUntilItHasWhatTheLeaderHad(t *testing.T) {
+	at := func(leader, follower uint64) *View {
+		v := sampleView()
+		v.Groups[0].Members = []*api.PeerInfo{{Name: "n2", Current: true}, {Name: "n3", Current: true, Lag: leader - follower}}
+		v.Groups[0].applied = map[string]uint64{"n1": leader, "n2": leader - 1, "n3": follower} // n2 has stored the last one.
+		return v
+	}
+	first := at(10, 6)
+	for later, want := range map[*View]int{first: 1, at(10, 9): 1, at(20, 10): 0, {}: 1} {
+		if got := first.trailing(later); len(got) != want || want > 0 && got[0].Name != "n3" {
+			t.Errorf("got %d followers, want %d", len(got), want)
+		}
 	}
 }
 

@@ -92,6 +92,8 @@ type Group struct {
 	accountID string // differs from Account in operator mode
 	leaderID  string // the leader's api.PeerInfo.Peer, if known
 
+	applied map[string]uint64 // the last revision of each replica, by server; only the system account sees them
+
 	storage     api.StorageKind
 	windowBytes uint64 // of its retention window
 
