@@ -154,11 +154,18 @@ func TestWatcherSeesTheEndOfARemovedLock(t *testing.T) {
 			c.check(err)
 			held := c.acquireLock(1, "a", 0, api.LockHeld)
 			c.lockRequest(2, "RELEASE", api.LockReleaseRequest{ID: "a"}, api.LockReleased)
+			const kept = 16 // released locks, which displace this one
+			time.Sleep(time.Second)
+			for i := range kept {
+				key := fmt.Sprint("B.other", i)
+				c.check(c.askLock(1, "ACQUIRE."+key, api.LockAcquireRequest{ID: "a"}, new(api.LockResponse)))
+				c.check(c.askLock(1, "RELEASE."+key, api.LockReleaseRequest{ID: "a"}, new(api.LockResponse)))
+			}
 			time.Sleep(15 * time.Second)
 			status, err := kv.Status(t.Context())
 			c.check(err)
-			if status.Values() != 0 {
-				t.Errorf("%d revisions are left", status.Values())
+			if _, err := kv.History(t.Context(), "k"); status.Values() != 2*kept || !errors.Is(err, jetstream.ErrKeyNotFound) {
+				t.Errorf("%d revisions are left, and the key's history has the error %v", status.Values(), err)
 			}
 			watcher, err := kv.Watch(t.Context(), "k", jetstream.ResumeFromRevision(held.Token+1))
 			c.check(err)
