@@ -77,9 +77,14 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	for _, r := range routes {
 		urls = append(urls, fmt.Sprintf(`"nats://10.0.0.%d:6222"`, r))
 	}
+	c.startStandalone(i, fmt.Sprintf("cluster { name: C, listen: \"10.0.0.%d:6222\", routes: [%s] }\n%s", i, strings.Join(urls, ", "), more))
+}
+
+// startStandalone starts server i, which joins no cluster unless the further configuration says so.
+func (c *testCluster) startStandalone(i int, more string) {
+	c.t.Helper()
 	path := filepath.Join(c.t.TempDir(), "server.conf")
-	text := fmt.Sprintf("server_name: n%d\nlisten: \"10.0.0.%[1]d:4222\"\nserver_tags: [n%[1]d]\ncluster { name: C, listen: \"10.0.0.%[1]d:6222\", routes: [%s] }\n%s\n",
-		i, strings.Join(urls, ", "), more)
+	text := fmt.Sprintf("server_name: n%d\nlisten: \"10.0.0.%[1]d:4222\"\nserver_tags: [n%[1]d]\n%s\n", i, more)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		c.t.Fatal(err)
 	}

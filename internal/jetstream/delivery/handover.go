@@ -3,6 +3,7 @@ package delivery
 import (
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -20,7 +21,7 @@ func (f *failover) handOver() {
 	defer panics.Contain(f.svc.opts.Logger, "handing over watchers")
 	p := f.cluster.Progress()
 	sidelined := p.Sidelined && !p.Recovering
-	if !sidelined && !p.Lags && !p.Partitioned {
+	if !sidelined && !p.Lags && !p.Partitioned && !p.Isolated {
 		return
 	}
 	f.mu.Lock()
@@ -28,7 +29,11 @@ func (f *failover) handOver() {
 	f.mu.Unlock()
 	for _, c := range watchers {
 		g, w := c.set.group, stateOf(c)
-		if w == nil || g.IsLeader() || !g.Progress().HasLeader() {
+		if w != nil && !g.Progress().HasLeader() {
+			c.endStaleCopy(&w[0].Config)
+			continue
+		}
+		if w == nil || g.IsLeader() {
 			continue
 		}
 		onlyLags := !sidelined || p.Fault == progress.Lagging
@@ -38,6 +43,19 @@ func (f *failover) handOver() {
 		if sidelined || p.Lags && !(watched{g}).Current() || p.Partitioned && !c.set.interest(w[0].clientAddress(), "") {
 			c.set.remove(c, consumer.EndLeader)
 		}
+	}
+}
+
+// endStaleCopy ends the consumer of a mirror or source once it has delivered all that a replica without a leader has. Its
+// heartbeats would tell the copy that it is current, whereas the copy reports a consumer that it cannot create again.
+// Withholding them is not enough, because a copy waits for minutes for a silent consumer that exists.
+func (c *Consumer) endStaleCopy(cfg *api.ConsumerConfig) {
+	if consumer.IsWatcher(cfg) || (watched{c.set.group}).Current() {
+		return
+	}
+	idle := false
+	if c.locked(func() { idle = c.machine.Pending() == 0 }); idle {
+		c.set.remove(c, consumer.EndDeleted)
 	}
 }
 
