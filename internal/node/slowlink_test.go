@@ -16,12 +16,12 @@ import (
 	"github.com/cleatkv/cleat/sim/simnet"
 )
 
-// newSlowCluster starts three servers with 20 Mbit/s and a round trip of 20 ms between them.
-func newSlowCluster(t *testing.T) *limitedCluster {
+// newSlowCluster starts servers with 20 Mbit/s and a round trip of 20 ms between them.
+func newSlowCluster(t *testing.T, servers ...int) (*limitedCluster, *simnet.Network) {
 	c, links := &limitedCluster{testCluster: newTestCluster(t), conns: make(map[int]*nats.Conn)}, simnet.New(1)
 	c.adjust = func(server int, w *World) {
 		host := fmt.Sprint("10.0.0.", server)
-		for to := 1; to <= 3; to++ {
+		for _, to := range servers {
 			links.Change(host, fmt.Sprint("10.0.0.", to), func(l *simnet.Link) { l.Rate, l.Delay = 2_500_000, 10*time.Millisecond })
 		}
 		port := links.Plug(host)
@@ -32,14 +32,47 @@ func newSlowCluster(t *testing.T) *limitedCluster {
 			return c.wires.Listen(address)
 		}
 	}
-	for i := 1; i <= 3; i++ {
-		c.start(i, `jetstream { store_dir: "/data" }`, 1, 2, 3)
+	for _, i := range servers {
+		c.start(i, `jetstream { store_dir: "/data" }`, servers...)
 	}
 	time.Sleep(10 * time.Second)
-	for i := 1; i <= 3; i++ {
+	for _, i := range servers {
 		c.conns[i], _ = c.connect(i)
 	}
-	return c
+	return c, links
+}
+
+// Two of five replicas lack a few large entries. Whichever replicas stay, writes must not wait for those two.
+func TestScalingDownWaitsForLaggingReplicas(t *testing.T) {
+	for _, slow := range [][]int{{2, 3}, {4, 5}, {2, 5}} {
+		t.Run(fmt.Sprint(slow), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, links := newSlowCluster(t, 1, 2, 3, 4, 5)
+				c.must(1, "$JS.API.STREAM.CREATE.S", `{"name":"S","num_replicas":5}`)
+				if time.Sleep(time.Second); c.leader(1, "S") != 1 {
+					c.must(1, "$JS.API.STREAM.LEADER.STEPDOWN.S", `{"placement":{"preferred":"n1"}}`)
+				}
+				time.Sleep(time.Second)
+				for _, to := range slow {
+					links.Change("10.0.0.1", fmt.Sprint("10.0.0.", to), func(l *simnet.Link) { l.Rate = 50_000 })
+				}
+				for range 2 {
+					c.must(1, "S", strings.Repeat("v", 750_000))
+				}
+				c.must(1, "$JS.API.STREAM.UPDATE.S", `{"name":"S","num_replicas":3}`)
+				for range 120 {
+					start := time.Now()
+					if c.must(1, "S", "v"); time.Since(start) > time.Second {
+						t.Fatalf("a write took %s", time.Since(start))
+					}
+					time.Sleep(500 * time.Millisecond)
+				}
+				if replicas := c.info(1, "S").Cluster.Replicas; len(replicas) != 2 {
+					t.Errorf("%d followers remain, want 2", len(replicas))
+				}
+			})
+		})
+	}
 }
 
 func TestBulkTrafficYields(t *testing.T) {
@@ -56,7 +89,7 @@ func TestBulkTrafficYields(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newSlowCluster(t)
+				c, _ := newSlowCluster(t, 1, 2, 3)
 				for _, name := range []string{"files", "config"} {
 					c.must(1, "$JS.API.STREAM.CREATE."+name, fmt.Sprintf(`{"name":%q,"num_replicas":3,"max_msgs":1}`, name))
 					if time.Sleep(time.Second); c.leader(1, name) != 1 {

@@ -12,6 +12,9 @@ type ConfStep struct {
 	Keep    bool             // call KeepConf
 	Propose *pb.ConfChangeV2 // call ProposeConf
 	HandTo  uint64           // call Transfer
+
+	// Awaits lists the members of which a majority must be current, or the step blocks writes until it is.
+	Awaits []uint64
 }
 
 // caughtUp is how many log entries a learner may be behind when it is made a voter.
@@ -71,14 +74,14 @@ func (st *Status) Towards(self uint64, voters, learners []uint64, able func(memb
 	// Jointly, also if it is one member alone: then a member that knows of the new membership has all that was committed
 	// under the old one, on which LogRepair relies.
 	cc.Transition = pb.ConfChangeTransitionJointImplicit.Enum()
-	return ConfStep{Propose: cc}
+	return ConfStep{Propose: cc, Awaits: voters}
 }
 
 // handOver gives the lead to a member that stays.
 func (st *Status) handOver(self uint64, voters []uint64, able func(member uint64) bool) ConfStep {
 	for _, id := range voters {
 		if slices.Contains(st.Conf.GetVoters(), id) && st.CaughtUp(id) && able(id) {
-			return ConfStep{HandTo: id}
+			return ConfStep{HandTo: id, Awaits: []uint64{id}}
 		}
 	}
 	// Nobody can take over yet: first make those voters who are to stay.
@@ -98,6 +101,17 @@ func (st *Status) survives(voters []uint64) bool {
 		}
 	}
 	return alive > len(voters)/2
+}
+
+// Stores reports whether a majority of the given members has the log up to an index.
+func (st *Status) Stores(members []uint64, index uint64) bool {
+	have := 0
+	for _, m := range st.Members {
+		if slices.Contains(members, m.ID) && (m.ID == st.Leader || m.Match >= index) {
+			have++
+		}
+	}
+	return have > len(members)/2
 }
 
 // CaughtUp reports whether a member has about all that its leader has.
