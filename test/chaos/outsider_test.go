@@ -219,8 +219,8 @@ func (o *outsiders) members(bucket string) []int {
 	return o.buckets[i].members
 }
 
-// able reports whether a client can go on: its server is up and can talk to a member that is in a majority, or, being a
-// member itself, to all that are in one.
+// able reports whether a client must be served. A server with a replica must reach all members of a quorum. One without
+// must reach a member of a quorum, and a majority of the members or of the servers; otherwise it moves its clients (ADR 58).
 func (o *outsiders) able(l *line) bool {
 	members := o.members(l.bucket)
 	var in []int // some majority
@@ -245,7 +245,10 @@ func (o *outsiders) able(l *line) bool {
 	case slices.Contains(members, l.server):
 		return slices.Contains(in, l.server) && !slices.ContainsFunc(in, func(m int) bool { return !linked(m) })
 	}
-	return slices.ContainsFunc(in, linked)
+	majority := func(of []int) bool {
+		return 2*len(slices.DeleteFunc(slices.Clone(of), func(m int) bool { return !linked(m) })) > len(of)
+	}
+	return slices.ContainsFunc(in, linked) && (majority(members) || majority(append(o.others(l.server), l.server)))
 }
 
 func (o *outsiders) up(l *line) bool { return !o.down[l.server] }

@@ -44,8 +44,9 @@ type line struct {
 	newest [kinds]atomic.Int64
 
 	mu    sync.Mutex
-	why   [kinds]error // of the last failure
-	mute  []span       // operations that ended without an answer
+	why   [kinds]error    // of the last failure
+	mute  []span          // operations that ended without an answer
+	drops []time.Duration // when the connection was closed, since begun
 	watch jetstream.KeyWatcher
 }
 
@@ -77,17 +78,25 @@ func newProgress(t *testing.T, servers []*process.Server, books ...*ledger.Ledge
 	p := &progress{t: t, begun: time.Now(), upTo: kinds, stop: cancel}
 	for i, s := range servers {
 		js := newSession(t, s).js
+		var lines []*line
 		for _, book := range books {
 			kv, err := js.KeyValue(ctx, book.Bucket)
 			if err != nil {
 				t.Fatal(err)
 			}
 			l := &line{server: i, bucket: book.Bucket, kv: kv, book: book, begun: p.begun}
-			p.lines = append(p.lines, l)
+			p.lines, lines = append(p.lines, l), append(lines, l)
 			p.load.Go(func() { l.every(ctx, &p.load, l.write) })
 			p.load.Go(func() { l.every(ctx, &p.load, l.read) })
 			p.load.Go(func() { l.follow(ctx) })
 		}
+		js.Conn().SetDisconnectErrHandler(func(*nats.Conn, error) {
+			for _, l := range lines {
+				l.mu.Lock()
+				l.drops = append(l.drops, time.Since(l.begun))
+				l.mu.Unlock()
+			}
+		})
 	}
 	t.Cleanup(p.end)
 	return p
@@ -226,6 +235,12 @@ func (p *progress) late(k kind, moment int64, which func(*line) bool) (late []*l
 	return late
 }
 
+// crossedClose reports whether a request was sent just as the server closed the connection, so that no reply was possible.
+// l.mu is held.
+func (l *line) crossedClose(s span) bool {
+	return slices.ContainsFunc(l.drops, func(at time.Duration) bool { return (at - s.began).Abs() < 250*time.Millisecond })
+}
+
 // clear demands that what was begun and ended between two moments, and did not succeed, was told so.
 func (p *progress) clear(what string, from, to time.Time, which func(*line) bool) {
 	p.t.Helper()
@@ -236,7 +251,7 @@ func (p *progress) clear(what string, from, to time.Time, which func(*line) bool
 		l.mu.Lock()
 		for k := range kinds {
 			silent := slices.DeleteFunc(slices.Clone(l.mute), func(s span) bool {
-				return s.kind != k || s.began < from.Sub(p.begun) || s.end > to.Sub(p.begun)
+				return s.kind != k || s.began < from.Sub(p.begun) || s.end > to.Sub(p.begun) || l.crossedClose(s)
 			})
 			if len(silent) > 0 {
 				s := slices.MinFunc(silent, func(a, b span) int { return cmp.Compare(a.began, b.began) })
