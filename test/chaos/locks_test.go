@@ -224,7 +224,7 @@ func (c *contest) randomFault() string {
 
 // disturb injects a fault into the next holder that is a process of its own.
 func (c *contest) disturb(fault lockledger.Fault) {
-	wait.True(c.t, "a holder to disturb", func() bool { return c.Disturb("lock", fault) })
+	wait.For(c.t, "a holder to disturb", func() error { return c.Disturb("lock", fault) })
 }
 
 func (c *contest) hang(s *process.Server) {

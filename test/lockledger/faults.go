@@ -25,22 +25,23 @@ const (
 // resumeGrace is how long a process may take to stop after a pause.
 const resumeGrace = time.Second
 
-// Disturb injects a fault into the latest holder of a key. It returns false unless that is a running process.
-func (l *Ledger) Disturb(key string, fault Fault) bool {
+// Disturb injects a fault into the latest holder of a key. It fails unless that is a running process.
+func (l *Ledger) Disturb(key string, fault Fault) error {
 	var holder event
-	for _, e := range l.events() {
+	for _, e := range slices.Backward(l.events()) {
 		if e.name == started && l.contenders[e.contender].Key == key {
 			holder = e
+			break
 		}
 	}
 	if _, running := l.processes.Load(holder.pid); !running {
-		return false
+		return fmt.Errorf("the latest hold began %s ago, by %s", time.Since(holder.at), l.contenders[holder.contender])
 	}
 	c, pids, from := l.contenders[holder.contender], []int{holder.pid}, time.Now()
 	switch fault {
 	case Kill:
 		signalAll(pids, syscall.SIGKILL)
-		return true
+		return nil
 	case PauseHost:
 		pids = family(holder.pid)
 	}
@@ -54,7 +55,7 @@ func (l *Ledger) Disturb(key string, fault Fault) bool {
 	if c.Form != Command || fault == PauseHost { // Otherwise the job was not paused, and the watchdog must stop it.
 		l.pauses = append(l.pauses, pause{holder.pid, from, time.Now().Add(resumeGrace)})
 	}
-	return true
+	return nil
 }
 
 func isJob(pid int) bool {

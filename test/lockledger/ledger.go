@@ -1,9 +1,12 @@
 package lockledger
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
+	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -66,6 +69,9 @@ type Ledger struct {
 	bucket  string
 	journal *os.File
 
+	parsed      []event
+	parsedBytes int64
+
 	contenders []Contender
 	pauses     []pause
 	buckets    map[string]*cleatkv.Bucket // by servers; Library contenders share their connection
@@ -81,7 +87,7 @@ type Ledger struct {
 func New(t testing.TB, env []string, bucket string) *Ledger {
 	l := &Ledger{t: t, env: env, bucket: bucket, buckets: map[string]*cleatkv.Bucket{}}
 	var err error
-	l.journal, err = os.OpenFile(filepath.Join(t.TempDir(), "journal"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	l.journal, err = os.OpenFile(filepath.Join(t.TempDir(), "journal"), os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o600)
 	l.must(err)
 	l.ctx, l.cancel = context.WithCancel(t.Context())
 	t.Cleanup(func() {
@@ -164,12 +170,15 @@ func (l *Ledger) Finish() Result {
 	return r
 }
 
+// events returns the journal so far. It parses only the new lines, because a long journal takes longer than a hold.
 func (l *Ledger) events() []event {
-	text, err := os.ReadFile(l.journal.Name())
+	text, err := io.ReadAll(io.NewSectionReader(l.journal, l.parsedBytes, math.MaxInt64-l.parsedBytes))
 	l.must(err)
 	events, err := parse(string(text))
 	l.must(err)
-	return events
+	l.parsed = append(l.parsed, events...)
+	l.parsedBytes += int64(bytes.LastIndexByte(text, '\n') + 1)
+	return l.parsed
 }
 
 func (l *Ledger) getenv(name string) string {
