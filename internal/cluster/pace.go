@@ -7,10 +7,10 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// paceMax is how far in time the voters that a membership change relies on may trail the leader.
+// paceMax is the most replication lag that a majority of the new voters may have for a membership change to proceed.
 const paceMax = 2 * time.Second
 
-// pace times how long members take to reach a commit index. A count of entries cannot tell whether they are current:
+// pace measures replication lag in time. A count of entries cannot tell whether a follower is current:
 // a few large entries take minutes on a narrow link, and some follower always trails under load.
 type pace struct {
 	mu    sync.Mutex
@@ -18,7 +18,8 @@ type pace struct {
 	since time.Time // when index was the commit index
 }
 
-// kept reports whether a majority of the members has stored what was committed at most paceMax ago. The caller polls.
+// kept reports whether a majority of the members has reached a commit index that was sampled within the last paceMax.
+// It does not block, so the caller must poll.
 func (p *pace) kept(st *replica.Status, members []uint64, now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -80,7 +80,7 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	c.startStandalone(i, fmt.Sprintf("cluster { name: C, listen: \"10.0.0.%d:6222\", routes: [%s] }\n%s", i, strings.Join(urls, ", "), more))
 }
 
-// startStandalone starts server i, which joins no cluster unless the further configuration says so.
+// startStandalone starts server i with the configuration in more, and adds no cluster block.
 func (c *testCluster) startStandalone(i int, more string) {
 	c.t.Helper()
 	path := filepath.Join(c.t.TempDir(), "server.conf")

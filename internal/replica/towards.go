@@ -13,7 +13,7 @@ type ConfStep struct {
 	Propose *pb.ConfChangeV2 // call ProposeConf
 	HandTo  uint64           // call Transfer
 
-	// Awaits lists the members of which a majority must be current, or the step blocks writes until it is.
+	// Awaits, if set, delays the step until a majority of these members is current. Otherwise writes would wait for them.
 	Awaits []uint64
 }
 

@@ -25,7 +25,7 @@ const (
 // resumeGrace is how long a process may take to stop after a pause.
 const resumeGrace = time.Second
 
-// Disturb injects a fault into the latest holder of a key. It fails unless that is a running process.
+// Disturb injects a fault into the latest holder of a key. It returns an error unless the holder is a running process.
 func (l *Ledger) Disturb(key string, fault Fault) error {
 	var holder event
 	for _, e := range slices.Backward(l.events()) {

@@ -16,7 +16,8 @@ const (
 )
 
 // handOver starts the failover of the local watchers that a running server cannot serve well: it or their replica is not
-// keeping up, or a broken link separates it from their clients.
+// keeping up, or a broken link separates it from their clients. If no leader is reachable, it ends the consumers of
+// mirrors and sources instead.
 func (f *failover) handOver() {
 	defer panics.Contain(f.svc.opts.Logger, "handing over watchers")
 	p := f.cluster.Progress()
@@ -46,9 +47,9 @@ func (f *failover) handOver() {
 	}
 }
 
-// endStaleCopy ends the consumer of a mirror or source once it has delivered all that a replica without a leader has. Its
-// heartbeats would tell the copy that it is current, whereas the copy reports a consumer that it cannot create again.
-// Withholding them is not enough, because a copy waits for minutes for a silent consumer that exists.
+// endStaleCopy deletes the idle consumer of a mirror or source on a replica that has no leader, because its heartbeats
+// would claim that the copy is current. The copy then fails to create a new consumer, and reports that error.
+// Withholding heartbeats is not enough: a copy waits for minutes as long as its consumer exists.
 func (c *Consumer) endStaleCopy(cfg *api.ConsumerConfig) {
 	if consumer.IsWatcher(cfg) || (watched{c.set.group}).Current() {
 		return
