@@ -94,7 +94,7 @@ func (c *Cluster) shedLeadership() {
 		if st.Leader != r.ID() { // Do not use st.Leading, which may never become true on a leader that cannot write.
 			continue
 		}
-		voters := slices.DeleteFunc(g.votersWithSpace(&st), func(id uint64) bool { return !st.CaughtUp(id) || g.stateless.has(id) })
+		voters := slices.DeleteFunc(g.votersWithSpace(&st), func(id uint64) bool { return !st.CanTakeOver(id) || g.stateless.has(id) })
 		voters = g.nearest(voters)
 		if len(voters) > 0 {
 			to := voters[uint64(g.id)%uint64(len(voters))] // Spread the groups over the other servers.

@@ -48,7 +48,7 @@ func (g *group) successors(better func(server uint64) bool) []uint64 {
 	running := func(server uint64) bool { return !v.Of(server).Fault.Halts() }
 	var candidates []uint64
 	for _, id := range st.Conf.GetVoters() {
-		if id != st.Leader && better(g.server(id)) && st.CaughtUp(id) && g.mayLead(id) && wins(id, running) {
+		if id != st.Leader && better(g.server(id)) && st.CanTakeOver(id) && g.mayLead(id) && wins(id, running) {
 			candidates = append(candidates, id)
 		}
 	}

@@ -107,7 +107,7 @@ func (t *leaderTransfer) successor(st *replica.Status) (uint64, error) {
 	slices.SortStableFunc(candidates, func(a, b replica.Member) int { return cmp.Compare(b.Match, a.Match) })
 	var current []uint64
 	for i, m := range candidates {
-		if i == 0 || st.CaughtUp(m.ID) {
+		if i == 0 || st.CanTakeOver(m.ID) {
 			current = append(current, m.ID)
 		}
 	}

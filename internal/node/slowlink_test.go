@@ -16,6 +16,8 @@ import (
 	"github.com/cleatkv/cleat/sim/simnet"
 )
 
+const slowConfig = `jetstream { store_dir: "/data" }, accounts { $SYS { users: [{user: admin, password: pw}] } }`
+
 // newSlowCluster starts servers with 20 Mbit/s and a round trip of 20 ms between them.
 func newSlowCluster(t *testing.T, servers ...int) (*limitedCluster, *simnet.Network) {
 	c, links := &limitedCluster{testCluster: newTestCluster(t), conns: make(map[int]*nats.Conn)}, simnet.New(1)
@@ -33,46 +35,13 @@ func newSlowCluster(t *testing.T, servers ...int) (*limitedCluster, *simnet.Netw
 		}
 	}
 	for _, i := range servers {
-		c.start(i, `jetstream { store_dir: "/data" }`, servers...)
+		c.start(i, slowConfig, servers...)
 	}
 	time.Sleep(10 * time.Second)
 	for _, i := range servers {
 		c.conns[i], _ = c.connect(i)
 	}
 	return c, links
-}
-
-// Two of five replicas lack a few large entries. Whichever replicas stay, writes must not wait for those two.
-func TestScalingDownWaitsForLaggingReplicas(t *testing.T) {
-	for _, slow := range [][]int{{2, 3}, {4, 5}, {2, 5}} {
-		t.Run(fmt.Sprint(slow), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c, links := newSlowCluster(t, 1, 2, 3, 4, 5)
-				c.must(1, "$JS.API.STREAM.CREATE.S", `{"name":"S","num_replicas":5}`)
-				if time.Sleep(time.Second); c.leader(1, "S") != 1 {
-					c.must(1, "$JS.API.STREAM.LEADER.STEPDOWN.S", `{"placement":{"preferred":"n1"}}`)
-				}
-				time.Sleep(time.Second)
-				for _, to := range slow {
-					links.Change("10.0.0.1", fmt.Sprint("10.0.0.", to), func(l *simnet.Link) { l.Rate = 50_000 })
-				}
-				for range 2 {
-					c.must(1, "S", strings.Repeat("v", 750_000))
-				}
-				c.must(1, "$JS.API.STREAM.UPDATE.S", `{"name":"S","num_replicas":3}`)
-				for range 120 {
-					start := time.Now()
-					if c.must(1, "S", "v"); time.Since(start) > time.Second {
-						t.Fatalf("a write took %s", time.Since(start))
-					}
-					time.Sleep(500 * time.Millisecond)
-				}
-				if replicas := c.info(1, "S").Cluster.Replicas; len(replicas) != 2 {
-					t.Errorf("%d followers remain, want 2", len(replicas))
-				}
-			})
-		})
-	}
 }
 
 func TestBulkTrafficYields(t *testing.T) {

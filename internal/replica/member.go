@@ -16,6 +16,7 @@ type Member struct {
 	Learner bool
 	Active  bool   // heard of lately
 	Snap    bool   // it is being sent a snapshot
+	Trails  bool   // it lacks entries that were committed trailTicks ago or earlier
 	Silent  uint64 // ticks since it was last heard of
 }
 
@@ -36,7 +37,7 @@ func (r *Replica) listMembers() []Member {
 		all = append(all, Member{
 			ID: id, Match: pr.Match, Learner: typ == raft.ProgressTypeLearner,
 			Active: at != 0 && r.ticks-at <= activeTicks, Snap: pr.State == tracker.StateSnapshot,
-			Silent: r.ticks - at,
+			Trails: pr.Match < r.commits.older, Silent: r.ticks - at,
 		})
 	})
 	slices.SortFunc(all, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })

@@ -164,6 +164,7 @@ type Replica struct {
 	candidate  // its part in elections
 	retention  // of its log
 	inflight   inflight
+	commits    commitSamples
 	guard      // against restored disks
 	readLeaseHolder
 	grantor readLeaseGrantor
@@ -308,6 +309,7 @@ func (r *Replica) Machine() Machine { return r.cfg.Machine }
 func (r *Replica) tick() {
 	defer r.rescue()
 	r.ticks++
+	r.commits.observe(r.ticks, r.hard.Commit)
 	r.quiescence.considerQuiescing()
 	r.tickRaft()
 	r.guard.tickGuard()

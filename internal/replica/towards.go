@@ -80,7 +80,7 @@ func (st *Status) Towards(self uint64, voters, learners []uint64, able func(memb
 // handOver gives the lead to a member that stays.
 func (st *Status) handOver(self uint64, voters []uint64, able func(member uint64) bool) ConfStep {
 	for _, id := range voters {
-		if slices.Contains(st.Conf.GetVoters(), id) && st.CaughtUp(id) && able(id) {
+		if slices.Contains(st.Conf.GetVoters(), id) && st.CanTakeOver(id) && able(id) {
 			return ConfStep{HandTo: id, Awaits: []uint64{id}}
 		}
 	}

@@ -268,7 +268,7 @@ func (pl *Placer) rightful(s Stream, now time.Time, after time.Duration) uint64 
 		return 0
 	}
 	i := slices.IndexFunc(st.Members, func(m replica.Member) bool { return m.ID == first.ID })
-	if i < 0 || st.Members[i].Learner || !st.CaughtUp(first.ID) || !s.CanLead(first.ID) || pl.opts.DiskFull(first.Server) {
+	if i < 0 || st.Members[i].Learner || !st.CanTakeOver(first.ID) || !s.CanLead(first.ID) || pl.opts.DiskFull(first.Server) {
 		return 0
 	}
 	return first.ID

@@ -22,7 +22,7 @@ func (pl *Placer) transferIfRemoved() {
 			continue
 		}
 		for _, id := range st.Conf.GetVoters() {
-			if to := m.Server(s.Assignment().ServerOf(id)); to != nil && !to.Removed && pl.peers.Live(to.ID) && st.CaughtUp(id) && s.CanLead(id) {
+			if to := m.Server(s.Assignment().ServerOf(id)); to != nil && !to.Removed && pl.peers.Live(to.ID) && st.CanTakeOver(id) && s.CanLead(id) {
 				s.Transfer(id)
 				break
 			}
