@@ -14,8 +14,17 @@ import (
 
 // A leaf stays connected to a hub server that has lost its majority, so its mirror must report that it is not current.
 func TestMirrorBehindCutOffHubServer(t *testing.T) {
-	for _, leader := range []int{1, 2} {
-		t.Run(fmt.Sprint("leader n", leader), func(t *testing.T) {
+	for _, tc := range []struct {
+		name          string
+		leader        int
+		source, stale bool
+	}{
+		{name: "leader", leader: 1},
+		{name: "follower", leader: 2},
+		{name: "source", leader: 2, source: true},
+		{name: "stale reads allowed", leader: 2, stale: true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const leaf = 9
 				c := leaseCluster{newTestCluster(t)}
@@ -29,13 +38,21 @@ func TestMirrorBehindCutOffHubServer(t *testing.T) {
 				c.partition = nil
 				c.startStandalone(leaf, `jetstream { store_dir: "/data", domain: shop }, leafnodes { remotes: [{url: "nats-leaf://10.0.0.1:7422"}] }`)
 				_, js := c.connect(3)
-				origin, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", Replicas: 3})
+				cfg := jetstream.KeyValueConfig{Bucket: "B", Replicas: 3}
+				if tc.stale {
+					cfg.Metadata = map[string]string{"cleat.reads": "stale"}
+				}
+				origin, err := js.CreateKeyValue(t.Context(), cfg)
 				c.check(err)
 				// It is refused if that server leads already.
-				_ = c.ask(3, &nats.Msg{Subject: "$JS.API.STREAM.LEADER.STEPDOWN.KV_B", Data: fmt.Appendf(nil, `{"placement":{"preferred":"n%d"}}`, leader)}, new(struct{}))
+				_ = c.ask(3, &nats.Msg{Subject: "$JS.API.STREAM.LEADER.STEPDOWN.KV_B", Data: fmt.Appendf(nil, `{"placement":{"preferred":"n%d"}}`, tc.leader)}, new(struct{}))
 				time.Sleep(2 * time.Second)
 				_, js = c.connect(leaf)
-				_, err = js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "M", Mirror: &jetstream.StreamSource{Name: "B", Domain: "hub"}})
+				cfg = jetstream.KeyValueConfig{Bucket: "M", Mirror: &jetstream.StreamSource{Name: "B", Domain: "hub"}}
+				if tc.source {
+					cfg.Sources, cfg.Mirror = []*jetstream.StreamSource{cfg.Mirror}, nil
+				}
+				_, err = js.CreateKeyValue(t.Context(), cfg)
 				c.check(err)
 				put := func() {
 					_, err := origin.Put(t.Context(), "k", nil)
@@ -43,6 +60,9 @@ func TestMirrorBehindCutOffHubServer(t *testing.T) {
 				}
 				mirror := func() (info api.StreamInfo) {
 					c.check(c.ask(leaf, &nats.Msg{Subject: "$JS.API.STREAM.INFO.KV_M"}, &info))
+					if tc.source {
+						info.Mirror = info.Sources[0]
+					}
 					return info
 				}
 				expect := func(seconds int, revision uint64, stopped bool) {
@@ -62,7 +82,7 @@ func TestMirrorBehindCutOffHubServer(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				put()
 				time.Sleep(5 * time.Second)
-				expect(60, 1, true)
+				expect(60, 1, !tc.stale)
 
 				hub.heal()
 				time.Sleep(15 * time.Second)
