@@ -83,7 +83,8 @@ func (g *group) member(m meta.Replica, leader uint64, st *replica.Status) Replic
 	if p.Active {
 		r.Silent += replica.TickInterval // It was in this tick, or some time in the one counted last; not never.
 	}
-	r.Current = p.Active && !p.Learner && !p.Snap && !r.Offline && g.c.view().Follows(m.Server, r.Lag)
+	trails := p.Trails && p.Match > 0 // A new leader does not know the member's position yet.
+	r.Current = p.Active && !p.Learner && !p.Snap && !trails && !r.Offline && g.c.view().Follows(m.Server, r.Lag)
 	return r
 }
 

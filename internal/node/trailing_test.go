@@ -110,3 +110,26 @@ func TestLeadershipReturnsOnceServerIsCurrent(t *testing.T) {
 		}
 	})
 }
+
+func TestTrailingFollowerIsNotReportedAsCurrent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrailingCluster(t, 3, 1, 2, 3)
+		leader := c.leader(1, "S")
+		trailing := leader%3 + 1
+		expect := func(behind string) {
+			t.Helper()
+			for _, r := range c.info(leader, "S").Cluster.Replicas {
+				if r.Current == (r.Name == behind) {
+					t.Fatalf("%s has a lag of %d; current: %t", r.Name, r.Lag, r.Current)
+				}
+			}
+		}
+		c.fallBehind(leader, trailing)
+		for range 20 {
+			time.Sleep(1100 * time.Millisecond)
+			expect(fmt.Sprint("n", trailing))
+		}
+		time.Sleep(time.Minute)
+		expect("")
+	})
+}
