@@ -107,5 +107,6 @@ accounts { $SYS { users: [{user: sys, password: sys}] } }
 		t.Fatalf("n0: %q", refusal)
 	}
 	user.expect(0, []string{"value"}, "kv", "get", "A", "k")
-	sys.expect(0, []string{"Server n1 was removed", "Cannot rebuild 3 replicas"}, "cluster", "remove", "n1", "--force", "--accept-data-loss")
+	sys.expect(0, []string{"Server n1 was removed", "Cannot rebuild 3 replicas", "ok-to-stop n1 --for-good"},
+		"cluster", "remove", "n1", "--force", "--accept-data-loss")
 }

@@ -22,9 +22,9 @@ func (k *clusterCommand) removeCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "remove <server>",
 		Short: "Permanently remove a server from the cluster",
-		Long: `Permanently removes a server. When the command succeeds, the server may be turned off. Its replicas are rebuilt
-on other servers where the placement rules allow it, and the command waits for that for up to --wait. A removed server
-cannot rejoin with its data; with an empty data directory it joins as a new server.
+		Long: `Permanently removes a server. Its replicas are rebuilt on other servers where the placement rules allow it, and the
+command waits for that for up to --wait. Turn the server off once "cleat cluster ok-to-stop SERVER --for-good" succeeds.
+A removed server cannot rejoin with its data; with an empty data directory it joins as a new server.
 
 The cluster refuses the removal if the server holds the only copy of some data, or if a bucket would lose its quorum,
 unless you pass --accept-data-loss. Such buckets recover if the removed server is started again on its data directory.
@@ -81,6 +81,9 @@ func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose 
 	}
 	if left.Unplaced > 0 {
 		r.out.Printf("Cannot rebuild %s, for lack of a suitable server or a quorum: %s\n", cli.Plural(left.Unplaced, "replica"), r.Target.Command("cleat", "cluster", "check"))
+	}
+	if left.Rebuilding+left.Unplaced > 0 && v.Server(name).Online { // Its vote is still needed if another replica is behind.
+		r.out.Printf("Before you turn it off, run: %s\n", r.Target.Command("cleat", "cluster", "ok-to-stop", name, "--for-good"))
 	}
 	return nil
 }
