@@ -125,7 +125,7 @@ func TestTrailingFollowerIsNotReportedAsCurrent(t *testing.T) {
 			}
 		}
 		c.fallBehind(leader, trailing)
-		for range 20 {
+		for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
 			time.Sleep(1100 * time.Millisecond)
 			expect(fmt.Sprint("n", trailing))
 		}
