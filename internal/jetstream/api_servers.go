@@ -35,7 +35,7 @@ func (c clusterCall) member(fn func(*meta.Server, *api.RemovalRequest)) {
 	})
 }
 
-// serverRemove removes a server from the cluster, and answers once the server may be turned off.
+// serverRemove removes a server from the cluster, and answers once the server has no vote in the meta group.
 func (c clusterCall) serverRemove() {
 	c.member(func(s *meta.Server, req *api.RemovalRequest) {
 		cl := c.svc.cluster

@@ -48,7 +48,8 @@ func (ro *Roster) JustReplaced(s *meta.Server) bool {
 }
 
 // Remove removes a server. Unless force is set, it refuses if a stream would lose its quorum. done gets nil once the
-// server may be turned off, an *api.Error or replica.ErrUnavailable if nothing was changed, and replica.ErrUnknown otherwise.
+// server has no vote in the meta group, an *api.Error or replica.ErrUnavailable if nothing was changed, and
+// replica.ErrUnknown otherwise.
 func (ro *Roster) Remove(server uint64, force bool, done func(error)) {
 	if ro.host.Meta() == nil || ro.host.Ctx.Err() != nil {
 		done(replica.ErrUnavailable)
