@@ -95,6 +95,12 @@ func (w *world) load() {
 		random := rand.New(rand.NewPCG(w.seed, 400+uint64(i)))
 		clients.Go(func() { w.work(random) })
 	}
+	for i, b := range w.buckets {
+		if b.retains() && !b.seldom {
+			c := &client{w: w, home: w.hosts[i%len(w.hosts)], name: fmt.Sprint("e", i+1), random: w.randomOf("expiring " + b.Name)}
+			clients.Go(func() { c.writeExpiring(b) })
+		}
+	}
 	w.harm(*span)
 	w.resting.Store(true)
 	clients.Wait()

@@ -9,8 +9,10 @@ import (
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
-// orphan takes the server away that delivers to a new watcher, and writes before another one has taken the watcher over. No
-// client sees then that anything is missing, if the server does not: nothing was delivered since others heard of the watcher.
+// orphan cuts the power of the server that delivers to a new watcher, and writes before the watcher has failed over.
+//
+// Half of the watchers start at the newest revision. With no delivery to repeat (see consumer.Receipt), their clients do not
+// resume by themselves, so they depend on the position at which the next server continues.
 func (a *actor) orphan() {
 	b := a.w.buckets[slices.IndexFunc(a.w.buckets, func(b *bucket) bool { return b.seldom })]
 	lead, home := a.w.leader(b), a.host()
@@ -24,6 +26,9 @@ func (a *actor) orphan() {
 	}
 	name := fmt.Sprintf("orphan%x", a.random.Uint32())
 	v := &watcher{w: a.w, home: home, b: b, h: b.history, name: name, pulls: a.random.IntN(2) == 0}
+	if last := b.history.known(); a.random.IntN(2) == 0 && last > 0 {
+		v.whole, v.last, v.resumed = true, last, last
+	}
 	b.history.mu.Lock()
 	b.history.watchers = append(b.history.watchers, v)
 	b.history.mu.Unlock()

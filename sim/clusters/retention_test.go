@@ -29,6 +29,14 @@ func (w *world) retention(engine string) map[string]string {
 
 func (b *bucket) retains() bool { return b.Metadata[api.MetadataRetain] != "" }
 
+// writeExpiring keeps writing values that only their TTL removes. The other keys are nearly always overwritten or purged first.
+func (c *client) writeExpiring(b *bucket) {
+	for i := 0; !c.w.resting.Load() && !c.w.over(); i++ {
+		b.ifPresent(func() { c.write(b, &op{key: fmt.Sprint(mortal, c.name, "-", i), expect: -1, ttl: time.Second}) })
+		time.Sleep(2 * time.Second)
+	}
+}
+
 // resume starts a watcher at every server, after a revision below last. The first one resumes from the beginning.
 func (w *world) resume(b *bucket, last uint64) {
 	if !b.retains() || last < 2 {
@@ -54,5 +62,5 @@ func (j *judge) mayMissRetained(v *watcher, w *op, later []*op, at time.Time) bo
 	strict := v.b.Metadata[api.MetadataResume] == api.ResumeStrict
 	hides := func(n *op) bool { return !n.from.After(at) && (n.marker == "PURGE" || !strict && j.h.mayExpire(n, at)) }
 	hidden := hides(w) || slices.ContainsFunc(later, hides) || slices.ContainsFunc(j.lost[w.key], hides)
-	return w.rev <= v.resumed || w.marker == "" && hidden
+	return w.marker == "" && hidden
 }

@@ -275,6 +275,9 @@ func (j *judge) complete(v *watcher) error {
 // mayMiss reports whether a watcher was allowed to miss write w, which it passed at the given time. later are the
 // following writes of the same key. The bucket's history excuses nothing unless a server has reported a skip.
 func (j *judge) mayMiss(v *watcher, w *op, later []*op, at time.Time) bool {
+	if w.rev <= v.resumed {
+		return true
+	}
 	if v.b.retains() && w.from.After(v.viewAt) {
 		return j.mayMissRetained(v, w, later, at)
 	}
