@@ -2,6 +2,9 @@ module github.com/cleatkv/cleat
 
 go 1.26.8
 
+// The long suites unpack other programs there, some with Go source.
+ignore ./bin
+
 require (
 	filippo.io/age v1.3.2
 	github.com/DataDog/datadog-agent/pkg/template v0.86.3
