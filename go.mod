@@ -2,7 +2,7 @@ module github.com/cleatkv/cleat
 
 go 1.26.8
 
-// The long suites unpack other programs there, some with Go source.
+// The long suites unpack other programs in bin, some with Go source.
 ignore ./bin
 
 require (

@@ -11,8 +11,8 @@ import (
 
 // orphan cuts the power of the server that delivers to a new watcher, and writes before the watcher has failed over.
 //
-// Half of the watchers start at the newest revision. With no delivery to repeat (see consumer.Receipt), their clients do not
-// resume by themselves, so they depend on the position at which the next server continues.
+// A client that has received a message recreates its consumer after a failover (see consumer.Receipt), which hides any
+// revisions that the new server skips. Half of the watchers therefore start after the newest revision, with nothing to receive.
 func (a *actor) orphan() {
 	b := a.w.buckets[slices.IndexFunc(a.w.buckets, func(b *bucket) bool { return b.seldom })]
 	lead, home := a.w.leader(b), a.host()

@@ -29,7 +29,7 @@ func (w *world) retention(engine string) map[string]string {
 
 func (b *bucket) retains() bool { return b.Metadata[api.MetadataRetain] != "" }
 
-// writeExpiring keeps writing values that only their TTL removes. The other keys are nearly always overwritten or purged first.
+// writeExpiring writes new keys with a TTL, and leaves them to expire. Other clients usually overwrite or purge theirs first.
 func (c *client) writeExpiring(b *bucket) {
 	for i := 0; !c.w.resting.Load() && !c.w.over(); i++ {
 		b.ifPresent(func() { c.write(b, &op{key: fmt.Sprint(mortal, c.name, "-", i), expect: -1, ttl: time.Second}) })
