@@ -67,6 +67,9 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	}
 	login := &login{options: *o, context: name, url: settings.URL, log: log}
 	opts = append(opts, login.install, nats.SetCustomDialer(dialer), nats.Name(o.ConnectionName), nats.Timeout(o.Timeout), nats.MaxReconnects(-1),
+		// With a nearly fixed pause, retries can synchronize with other clients, so that a round-robin load balancer
+		// sends every one to the same hung server.
+		nats.ReconnectWait(time.Second), nats.ReconnectJitter(time.Second, time.Second),
 		nats.ErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
 			s.asyncError(nc, sub, err)
 			login.failed(err)
