@@ -155,7 +155,8 @@ boot() {
 	await kubectl get --raw /readyz
 	start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
 		--service-account-private-key-file key.pem --root-ca-file cert.pem --flex-volume-plugin-dir /var/lib/flex
-	start kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0
+	# If the scheduler misses that a claim was bound, it retries after five minutes by default, when apply.sh gives up.
+	start kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --pod-max-in-unschedulable-pods-duration 10s
 	start kubelet --kubeconfig kubeconfig --config kubelet.yaml --node-ip $NODE --volume-plugin-dir /var/lib/flex
 	start coredns -conf Corefile
 	await kubectl get node node
