@@ -226,6 +226,8 @@ func (s *site) loseAllVolumes() {
 	s.forwarded(func() {
 		s.await(`cleat backup list s3://backups/prod -o json | grep -o '"cluster": *"[^"]*' | tail -n 1 | cut -d '"' -f 4 >lost-cluster &&
 			cleat backup restore s3://backups/prod --from $(cat lost-cluster) --bucket ledger --as drill --to-time ` + s.run(ask+"mark"))
+		// A restore of everything is refused if the backup has seen the new bucket, but has not copied it yet.
+		s.await("cleat backup restore s3://backups/prod --from $(cat lost-cluster) --bucket drill --skip-existing")
 	})
 	s.run("kubectl delete pvc,pods " + servers + "; kubectl apply -k prod")
 	s.run(ask + "forget-since-mark")
