@@ -95,7 +95,7 @@ const policy = `
 	cli, deploy, monitor < cli/setup < cmd/cleat;
 	kv, sys/escape < cli/keyfile;
 	cli, cli/keyfile, jetstream/backup < cli/kvclient < cli/adopt;
-	cli/kvclient, sys/child < cli/export < cmd/cleat;
+	cli/archive, cli/kvclient, sys/child < cli/export < cli/kvdiff < cmd/cleat;
 	sys/child < cli/adopt;
 	cli/kvclient < cli/backup < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;
