@@ -40,14 +40,14 @@ console: ## Rebuild the web console after a change to its source. Needs Node.js.
 clients: deps ## Build the lock packages for JavaScript and Python, in dist/clients.
 	scripts/clients.sh pack
 
-deps: ## Install what the tests need: JavaScript packages, and as root on Debian in CI the C client and Chromium.
+deps: ## Install what the tests need: JavaScript and Python packages, and as root on Debian in CI the C client and Chromium.
 	scripts/deps.sh
 
 check: ## A few minutes: the server and the tool without clusters, and the Go client.
 	go run ./test/run -short -vet=off ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
 	go run ./test/run -vet=off ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
 
-test: deps ## The short form of the Go tests with assertions on, and the Go, JavaScript and C clients.
+test: deps ## The short form of the Go tests with assertions on, and the Go, JavaScript, Python and C clients.
 	go build -o bin/test/cleat ./cmd/cleat
 	CLEAT="$(CURDIR)/bin/test/cleat" scripts/clients.sh test
 	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -timeout 30m -skip '^TestProduction$$' ./...

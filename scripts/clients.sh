@@ -6,26 +6,21 @@ cd "$(dirname "$0")/.."
 root=$PWD cleat=${CLEAT:-$PWD/bin/cleat} packages=$PWD/dist/clients work=$(mktemp -d) server=
 trap '[ -z "$server" ] || { kill "$server" && wait "$server"; } || true; rm -rf "$work"' EXIT
 
-# The tools have their own Python. The tests use the machine's, which may have nats-py.
-tool() { PATH=$root/bin/python-tools/bin:$PATH "$@"; }
+venv=$root/bin/venv/bin
+
+kv() { XDG_CONFIG_HOME=$work "$cleat" kv "$@" --user admin --password pw >/dev/null; }
 
 can_js() { [ -x clients/js/node_modules/.bin/tsc ]; }
 
-can_python() {
-  if [ "$1" = lint ]; then
-    tool ruff --version && tool mypy --version
-  else
-    tool python3 -c 'import setuptools, pip; setuptools.Distribution().get_command_class("bdist_wheel"); from asyncio import timeout'
-  fi >/dev/null 2>&1
-}
+can_python() { [ -e bin/venv/.cleat-requirements ]; }
 
 lint_js() { npm --prefix clients/js run --silent lint; }
 
 lint_python() (
   cd clients/python
-  tool ruff check --no-cache
-  tool ruff format --no-cache --check
-  tool mypy --cache-dir "$work/mypy"
+  "$venv/ruff" check --no-cache
+  "$venv/ruff" format --no-cache --check
+  "$venv/mypy" --cache-dir "$work/mypy"
 )
 
 # Packages are built from copies, which get the license and keep build files out of the checkout.
@@ -40,7 +35,7 @@ pack_js() (
 pack_python() {
   mkdir -p "$work/python"
   cp -R LICENSE clients/python/{README.md,pyproject.toml,src} "$work/python"
-  tool python3 -m pip wheel --quiet --no-deps --no-index --no-build-isolation --wheel-dir "$packages" "$work/python"
+  "$venv/python3" -m pip wheel --quiet --no-deps --no-index --no-build-isolation --wheel-dir "$packages" "$work/python"
 }
 
 test_js() (
@@ -57,8 +52,13 @@ test_python() (
   pack_python
   cp -R clients/python/tests "$work/python-user"
   cd "$work/python-user"
-  PIP_ROOT_USER_ACTION=ignore tool python3 -m pip install --quiet --no-deps --no-index --target . "$packages"/*.whl
-  python3 -m unittest
+  "$venv/python3" -m pip install --quiet --root-user-action ignore --no-deps --no-index --target . "$packages"/*.whl
+  for stamp in "$root"/bin/venv{,-other}/.cleat-requirements; do
+    [ -e "$stamp" ] || continue
+    kv add py
+    "${stamp%/*}/bin/python3" -m unittest
+    kv del py --force
+  done
 )
 
 serve() {
@@ -71,10 +71,8 @@ serve() {
   NATS_URL=nats://$(sed -n 's/.*client connections.*\(127\.0\.0\.1:[0-9]*\).*/\1/p' "$work/log")
   [ "$NATS_URL" != nats:// ] || { cat "$work/log"; exit 1; }
   export NATS_URL
-  add() { XDG_CONFIG_HOME=$work "$cleat" kv add --user admin --password pw "$@" >/dev/null; }
-  add js
-  add py
-  add expiring --ttl 1h --history 2
+  kv add js
+  kv add expiring --ttl 1h --history 2
 }
 
 case "${1:-}" in
@@ -83,7 +81,7 @@ test) packages=$work/packages && serve ;;
 *) echo "usage: $0 lint|pack|test" >&2 && exit 2 ;;
 esac
 for language in js python; do
-  if "can_$language" "$1"; then
+  if "can_$language"; then
     "${1}_$language"
   else
     echo "clients: skipped clients/$language, because its tools are missing; see make deps"

@@ -17,9 +17,6 @@ else
   npm --prefix clients/js run --silent build # The tests of the manual and of locks import it.
 fi
 
-python3 -c 'import nats.js' 2>/dev/null ||
-  echo "deps: nats-py is missing: the tutorial's Python example will not be tested; install it with: pip install nats-py==2.15.0"
-
 # debian WHAT OUTCOME PACKAGE... installs packages in CI, and says elsewhere what is missing.
 debian() {
   local what=$1 outcome=$2
@@ -61,6 +58,53 @@ conda() {
   fi
 }
 
+# venv DIR PYTHON REQUIREMENTS... creates a virtual environment. The stamp holds the requirements that were installed.
+venv() {
+  local dir=$1 python=$2 stamp=$1/.cleat-requirements
+  shift 2
+  if cat "$@" | cmp -s - "$stamp" && "$dir/bin/python3" -c 'import nats' 2>/dev/null; then
+    return
+  fi
+  "$python" -m venv --clear "$dir"
+  "$dir/bin/python3" -m pip install --quiet --disable-pip-version-check "${@/#/--requirement=}"
+  cat "$@" >"$stamp"
+}
+
+# find_python CONDITION PROGRAM... prints the first program that can create an environment and whose minor version, v, fits.
+find_python() {
+  local python
+  for python in "${@:2}"; do
+    if "$python" -c "import ensurepip, sys; v = sys.version_info[1]; sys.exit(not $1)" 2>/dev/null; then
+      echo "$python"
+      return
+    fi
+  done
+  return 1
+}
+
+# python_environments creates bin/venv for all Python tests and tools. Cancellation works differently since Python 3.12, so
+# clients/python is also tested in bin/venv-other, with an interpreter from the other side of that change.
+python_environments() {
+  local pythons=(python3 python3.{15,14,13,12,11} bin/python/bin/python3) python other='v == 11' version=3.11
+  find_python 'v >= 11' "${pythons[@]}" >/dev/null ||
+    debian "Python 3.11 or later with venv" "the Python tests will be skipped" python3-venv
+  python=$(find_python 'v >= 11' "${pythons[@]}") || return 0
+  venv bin/venv "$python" clients/python/requirements-{test,tools}.txt
+
+  if find_python "$other" "$python" >/dev/null; then
+    other='v >= 12' version=3.14
+  fi
+  if ! find_python "$other" "${pythons[@]}" >/dev/null; then
+    if [ "${CI:-}" = true ] && command -v micromamba >/dev/null; then
+      micromamba create --yes --quiet --prefix "$PWD/bin/python" --override-channels --channel conda-forge "python=$version"
+    else
+      echo "deps: clients/python is tested with one version of Python; for a second, put python$version on the PATH"
+    fi
+  fi
+  python=$(find_python "$other" "${pythons[@]}") || return 0
+  venv bin/venv-other "$python" clients/python/requirements-test.txt
+}
+
 # "deps.sh nightly" installs what only the long suites need.
 if [ "${1:-}" = nightly ]; then
   for need in strace:strace fusermount3:fuse3 nft:nftables ip:iproute2 debootstrap:debootstrap systemd-nspawn:systemd-container \
@@ -73,6 +117,8 @@ if [ "${1:-}" = nightly ]; then
   exit
 fi
 
+python_environments
+
 # What the pages for users call, and few machines lack.
 for tool in curl openssl; do
   command -v "$tool" >/dev/null || debian "$tool" "the test of the guide will fail" "$tool"
@@ -84,15 +130,5 @@ command -v haproxy >/dev/null || debian HAProxy "make chaos SUITE=failover will 
 unpack prometheus usr/bin/prometheus usr/bin/promtool
 unpack nginx usr/sbin/nginx
 conda seaweedfs weed "the backup drill will be skipped" seaweedfs=4.18
-# The tools that lint and pack clients/python. scripts/clients.sh looks in bin/python-tools, and then on the PATH.
-python_tools=(micromamba create --yes --quiet --prefix "$PWD/bin/python-tools" --override-channels --channel conda-forge
-  python=3.11 ruff=0.16.9 mypy=2.3.0 pip setuptools)
-if [ ! -x bin/python-tools/bin/mypy ]; then
-  if [ "${CI:-}" = true ] && command -v micromamba >/dev/null; then
-    "${python_tools[@]}"
-  else
-    echo "deps: the Python tools are missing: clients/python may be skipped; install them with: ${python_tools[*]}"
-  fi
-fi
 command -v chromium >/dev/null || command -v google-chrome >/dev/null ||
   debian Chromium "the tests of the web console will be skipped" chromium

@@ -42,7 +42,6 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update && apt-get install -y python3-pip && pip install --break-system-packages nats-py==2.15.0
       - run: make nightly
         env:
           PARTS: ${{ matrix.suite }}

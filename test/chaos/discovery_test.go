@@ -39,9 +39,6 @@ func urlsOf(servers []*process.Server) string {
 
 // memberCommands returns the command of a member for each client library.
 func memberCommands(t *testing.T) map[string][]string {
-	if exec.Command("python3", "-c", "import nats.js").Run() != nil {
-		t.Fatal("nats-py is missing; run: pip install nats-py")
-	}
 	if _, err := os.Stat("../../compat/js/node_modules"); err != nil {
 		t.Fatal("the JavaScript client is missing; run: make deps")
 	}
@@ -49,7 +46,7 @@ func memberCommands(t *testing.T) map[string][]string {
 	if out, err := exec.Command("go", "build", "-o", member, "./testdata/member").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	return map[string][]string{"go": {member}, "js": {"node", "../../compat/js/member.js"}, "python": {"python3", "testdata/member.py"}}
+	return map[string][]string{"go": {member}, "js": {"node", "../../compat/js/member.js"}, "python": {process.Python(t), "testdata/member.py"}}
 }
 
 // TestDiscovery registers members with the official clients and their default options. A rolling restart must drop none,

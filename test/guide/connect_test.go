@@ -55,7 +55,7 @@ func TestConnectToProduction(t *testing.T) {
 		r.write(p.file, fmt.Sprintf(p.text, code))
 		blocks = append(blocks, block{language: "sh", text: p.command}, block{language: "output", text: `..."streams":0...`})
 	}
-	for _, b := range r.withPython(blocks) {
+	for _, b := range blocks {
 		r.follow(b)
 	}
 }

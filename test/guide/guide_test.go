@@ -78,7 +78,7 @@ func readPage(t *testing.T, text string, defaults bool) {
 	if slices.ContainsFunc(blocks, usesHosts) {
 		r.installHosts()
 	}
-	for _, b := range r.withPython(blocks) {
+	for _, b := range blocks {
 		r.follow(b)
 	}
 }
@@ -173,6 +173,18 @@ func (r *reader) installReference() {
 	}
 }
 
+// installPython makes python3 the interpreter that has nats-py, if the block runs it.
+func (r *reader) installPython(b block) {
+	path := filepath.Join(r.bin, "python3")
+	if _, err := os.Stat(path); err == nil || !strings.Contains(b.text, "python3 ") {
+		return
+	}
+	// Through a symbolic link, Python would not find its virtual environment.
+	if err := os.WriteFile(path, fmt.Appendf(nil, "#!/bin/sh\nexec %q \"$@\"\n", process.Python(r.t)), 0o755); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
 // libraries provides the examples' dependencies offline, in place of "go get" and "npm install".
 func (r *reader) libraries() {
 	for _, name := range []string{"go.mod", "go.sum"} {
@@ -243,6 +255,7 @@ func (r *reader) run(b block) {
 			r.t.Skip("the packages for JavaScript are missing: install Node.js, and run make deps")
 		}
 	}
+	r.installPython(b)
 	cmd := exec.Command("sh", "-ec", "if [ -f .exported ]; then . ./.exported; fi\n"+b.text+"\nexport -p >.exported")
 	var out output
 	p := r.start(cmd, &out)
@@ -259,6 +272,7 @@ var auditedWriter = regexp.MustCompile(` \(by anonymous [^)]*\)`)
 // begin starts a background command and waits until it has printed the given texts, in any order.
 func (r *reader) begin(b block, until []string) {
 	r.t.Helper()
+	r.installPython(b)
 	cmd := exec.Command("sh", "-ec", b.text)
 	out := new(output)
 	p := r.start(cmd, out)

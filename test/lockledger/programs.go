@@ -31,7 +31,7 @@ func (r runner) program() func() {
 	case r.Form == JavaScript:
 		args = []string{"node", script + ".mjs"}
 	case r.Form == Python:
-		args = []string{"python3", "-B", script + ".py"}
+		args = []string{process.Python(r.t), "-B", script + ".py"}
 	case r.Form == Elect:
 		args = append(args, "candidate", "-o", "jsonl")
 	case r.Release != "":

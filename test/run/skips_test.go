@@ -8,13 +8,16 @@ import (
 )
 
 func TestOnlyListedSkipsPass(t *testing.T) {
+	listed := acceptedSkips
+	t.Cleanup(func() { acceptedSkips = listed })
+	acceptedSkips = "test/guide/.*/example | a tool is missing | the reason\n"
 	for _, c := range []struct {
 		test, reason string
 		failed       int
 	}{
-		{"TestGuide/tutorial/python", "nats-py is missing", 0},
-		{"TestGuide/tutorial/python", "another reason", 1},
-		{"TestGuide/tutorial", "nats-py is missing", 1},
+		{"TestGuide/tutorial/example", "a tool is missing", 0},
+		{"TestGuide/tutorial/example", "another reason", 1},
+		{"TestGuide/tutorial", "a tool is missing", 1},
 	} {
 		r := newReport(io.Discard)
 		r.strict = true

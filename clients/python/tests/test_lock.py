@@ -3,10 +3,11 @@
 import asyncio
 import json
 import os
+import sys
 import time
 import unittest
 
-from connection import CLIENT, connect
+from connection import connect
 
 from cleat_lock import KeyOccupied, LockBusy, LockError, LockLost, LockTimeout, LockUnsupported, lock, try_lock
 
@@ -14,7 +15,7 @@ LONG = 3600  # No test can pass because such a lock expires.
 
 
 def setUpModule():
-    print(f"The Python tests reach the server through {CLIENT}.", flush=True)
+    print(f"Python {sys.version}", flush=True)
 
 
 class Faulty:
