@@ -24,7 +24,7 @@ import (
 const containerUser = 65532
 
 // image builds the container image. It contains root certificates and the program, which is also linked as
-// nats-server, because NATS charts and compose files run that name.
+// nats-server, on the PATH and in the root directory, because NATS charts and Compose files run those names.
 //
 // The main archive has all platforms. podman and Docker's classic image store load only its first, so each other
 // platform also gets an archive of its own.
@@ -127,12 +127,11 @@ func (r *release) imageConfig(p platform, img v1.Image) *v1.ConfigFile {
 	c = c.DeepCopy()
 	c.OS, c.Architecture, c.Created = p.os, p.arch, v1.Time{Time: r.date}
 	c.Config = v1.Config{
-		User:       "65532:65532",
-		Env:        []string{"PATH=/usr/bin"},
-		WorkingDir: "/data",
-		Entrypoint: []string{"/usr/bin/cleat", "server"},
-		// By default the server listens on all interfaces, as in nats-server's images.
-		Cmd:          []string{"--addr", "0.0.0.0", "--store_dir", "/data"},
+		User: "65532:65532",
+		// The variable makes the server listen on all interfaces and store in the volume. Arguments would replace a Cmd.
+		Env:          []string{"PATH=/usr/bin", "CLEAT_IMAGE_VOLUME=/data"},
+		WorkingDir:   "/data",
+		Entrypoint:   []string{"/usr/bin/cleat", "server"},
 		ExposedPorts: map[string]struct{}{"4222/tcp": {}, "6222/tcp": {}, "8222/tcp": {}},
 		Volumes:      map[string]struct{}{"/data": {}},
 		Labels: map[string]string{
@@ -170,6 +169,7 @@ func (r *release) root(p platform, licences []byte) ([]byte, error) {
 	add(tar.Header{Name: "etc/ssl/certs/ca-certificates.crt", Mode: 0o644}, rootCertificates())
 	add(tar.Header{Name: "usr/bin/cleat", Mode: 0o755}, program)
 	add(tar.Header{Typeflag: tar.TypeSymlink, Name: "usr/bin/nats-server", Linkname: "cleat", Mode: 0o777}, nil)
+	add(tar.Header{Typeflag: tar.TypeSymlink, Name: "nats-server", Linkname: "usr/bin/cleat", Mode: 0o777}, nil)
 	add(tar.Header{Name: "usr/share/LICENSES.txt", Mode: 0o644}, licences)
 	if err == nil {
 		err = t.Close() // Close also writes the archive's trailer.

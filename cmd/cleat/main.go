@@ -197,7 +197,11 @@ func serverMain(exe string, args []string) int {
 			return fail(exe, err)
 		}
 		return checked(exe, c)
-	case f.NewCluster:
+	}
+	if c, err = node.ChooseDefaults(f, c); err != nil {
+		return fail(exe, err)
+	}
+	if f.NewCluster {
 		return fail(exe, prepareNewCluster(c))
 	}
 	err = serve(f, c)

@@ -42,7 +42,11 @@ type Flags struct {
 	TrustLocalData bool
 	Args           []string // what is left
 
-	// Defaults replace the built-in ones for an embedded server. No flag sets them.
+	// ImageVolume is the container image's data directory. Only the image's environment sets it.
+	ImageVolume string
+	Bare        bool // the command line is empty
+
+	// Defaults replace the built-in ones for an embedded server, and in the container image. No flag sets them.
 	Defaults Defaults
 
 	// overrides change what the file said, in the order of the command line. They cannot be applied
@@ -73,7 +77,7 @@ type authFlags struct{ user, password, token string }
 
 // ParseFlags reads a command line, without the program's name.
 func ParseFlags(name string, args []string) (*Flags, error) {
-	f := new(Flags)
+	f := &Flags{ImageVolume: os.Getenv(envImageVolume), Bare: len(args) == 0}
 	fs := flag.NewFlagSet(name, flag.ContinueOnError)
 	fs.SetOutput(io.Discard) // The caller prints the error, and the usage if asked for.
 	if s := os.Getenv(envHoldFormat); s != "" {
@@ -343,6 +347,8 @@ const (
 	envLogFormat  = "CLEAT_LOG_FORMAT"
 	envConsole    = "CLEAT_CONSOLE"
 	envHoldFormat = "CLEAT_HOLD_FORMAT"
+
+	envImageVolume = "CLEAT_IMAGE_VOLUME"
 )
 
 // apply changes what the file said to what the environment and the command line say.

@@ -14,9 +14,9 @@ const (
 	defaultPort    = 4222
 	defaultMonitor = 8222 // only without a configuration file; nats-server has none then
 
-	// defaultStoreDir is where data goes when nobody says anything: visible, beside the user, and
-	// not in a temporary directory as with nats-server.
-	defaultStoreDir = "cleat-data"
+	// DefaultStoreDir is the data directory unless a flag or the file names one. It is in the working directory, and not
+	// a temporary one as with nats-server.
+	DefaultStoreDir = "cleat-data"
 
 	// defaultClusterName is for servers without streams, which alone may leave it out. nats-server
 	// lets them agree on a random one.
@@ -143,7 +143,7 @@ func (c *Config) setDefaults(f *Flags) {
 	orDefault(&c.Monitor.BasePath, "/")
 
 	if c.JetStream.Enabled {
-		orDefault(&c.JetStream.StoreDir, defaultStoreDir)
+		orDefault(&c.JetStream.StoreDir, DefaultStoreDir)
 	}
 	if c.Cluster.Enabled() {
 		orDefault(&c.Cluster.Host, c.clusterHost())

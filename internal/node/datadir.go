@@ -42,7 +42,7 @@ type dataDir struct {
 
 // openDataDir opens the store_dir. world is the file system to use, or nil for the real disk. If the encryption key is
 // wrong, openDataDir fails without modifying any file.
-func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.Logger) (*dataDir, error) {
+func openDataDir(c *config.Config, world vfs.FS, f *config.Flags, log *slog.Logger) (*dataDir, error) {
 	dir, err := filepath.Abs(c.JetStream.StoreDir)
 	if err != nil {
 		return nil, fmt.Errorf("store_dir: %w", err)
@@ -55,8 +55,11 @@ func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.L
 	if below == nil {
 		below = disk.Private
 	}
-	if err := checkForeign(below, dir, ignoreForeign, log); err != nil {
+	if err := checkForeign(below, dir, f.IgnoreForeign, log); err != nil {
 		return nil, err
+	}
+	if f.ImageVolume != "" {
+		markImageStore(below, dir, log)
 	}
 	fs, err := disk.Open(below, dir, keys)
 	if err != nil {

@@ -28,6 +28,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -292,8 +293,16 @@ func (n *node) banner(c *config.Config) {
 		n.log.Info(fmt.Sprintf("Using configuration file: %s (%s)", c.File, c.Digest))
 	}
 	n.complain(c)
-	if c.LoopbackOnly {
+	switch {
+	case c.LoopbackOnly && n.flags.ImageVolume != "":
+		n.log.Warn("Accepting local connections only, as this data directory's server did before version 0.8, so published ports "+
+			"do not work; to accept remote clients, use --user and --pass, or -a 0.0.0.0", "dir", c.JetStream.StoreDir)
+	case c.LoopbackOnly:
 		n.log.Info("Accepting local connections only, because there is no configuration file and no authentication; to accept remote clients, use -a 0.0.0.0")
+	}
+	if open := exposedListeners(c); len(open) > 0 {
+		n.log.Warn("No users are configured, so anyone who can connect can read and change all data without authentication; "+
+			"add users, or listen on 127.0.0.1", "listen", strings.Join(open, ","))
 	}
 	if !c.JetStream.Enabled {
 		n.log.Warn("JetStream is disabled, so buckets are unavailable; to enable it, use -js or set jetstream: enabled in the configuration file")

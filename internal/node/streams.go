@@ -46,7 +46,7 @@ func (n *node) makeStreams() error {
 	}
 	if c.JetStream.Enabled {
 		var err error
-		if n.data, err = openDataDir(c, n.world.FS, n.flags.IgnoreForeign, n.log.Logger); err != nil {
+		if n.data, err = openDataDir(c, n.world.FS, n.flags, n.log.Logger); err != nil {
 			return err
 		}
 		o.FS, o.Dir = n.data.fs, n.data.path
