@@ -53,6 +53,7 @@ func buildPrograms(t *testing.T) string {
 		}
 	}
 	hello := fromManual(t, "(?s)```js hello\\.mjs\n(.*?)```")
+	hello = strings.Replace(hello, "{ servers }", "{ servers, "+fromManual(t, `(?m)^  (maxReconnectAttempts: .*),$`)+" }", 1)
 	// The manual has no JavaScript watcher, so this one takes the connection of hello.mjs.
 	const watch = `for await (const e of await (await new Kvm(nc).open("fleet")).watch({ key: "web.>" })) console.log(e.string());`
 	connect, _, _ := strings.Cut(hello, "const kv")
@@ -83,7 +84,7 @@ func (s *site) startClients() {
 	s.start("reload", fromManual(s.t, `(cleat kv export .*systemctl reload web.*)`), printed)
 	s.start("leader.go", "leader one", func(_ string, c *change) bool { return c.written("jobs", "runs").After(c.at) })
 	s.start("member.go", "member", nil) // See memberAbsence.
-	s.startRequester("requests", nats.MaxReconnects(-1), nats.PingInterval(2*time.Second))
+	s.startRequester("requests", nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.PingInterval(time.Second))
 	s.startTransfers()
 
 	// One-shot programs run again until they succeed.

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -44,7 +45,9 @@ func TestConnectToProduction(t *testing.T) {
 	c, r := process.Start(t, process.Options{}), newReader(t)
 	r.env = append(r.env, "NATS_URL="+c.URLs(0), "NATS_USER="+process.App, "NATS_PASSWORD="+process.Password)
 	blocks := []block{{language: "sh", text: fmt.Sprintf("cp %q .", filepath.Join(c.Dir, "prod", "ca.pem"))}}
-	examples := fence.FindAllStringSubmatch(string(page), -1)
+	examples := slices.DeleteFunc(fence.FindAllStringSubmatch(string(page), -1), func(example []string) bool {
+		return example[1] == "rust" || example[1] == "java" // compat runs them.
+	})
 	if len(examples) != len(connectPrograms) {
 		t.Fatalf("the page has %d examples", len(examples))
 	}
