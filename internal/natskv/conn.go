@@ -19,7 +19,10 @@ import (
 var ErrDenied = errors.New("the server denied the request")
 
 // denial is the error of a denied wait. As the error of a context, it is also a timeout that comes early.
-type denial struct{ violation error }
+type denial struct {
+	violation error
+	subject   string // of the refused publication or subscription
+}
 
 func (d *denial) Error() string { return d.violation.Error() }
 
@@ -140,7 +143,7 @@ func (c *Conn) Deny(violation error) {
 	if match == nil {
 		return
 	}
-	publish, denied, cause := match[1] == "Publish", match[2], &denial{violation}
+	publish, denied, cause := match[1] == "Publish", match[2], &denial{violation, match[2]}
 	if publish {
 		denied = c.trimAPIPrefix(denied)
 	} else if denied == reply[:strings.LastIndexByte(reply, '.')]+".*" {

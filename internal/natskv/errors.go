@@ -188,6 +188,12 @@ func IsAPIError(err error) bool { return errors.As(err, new(*jetstream.APIError)
 // Denied reports whether a request failed because the user lacks a subject permission or a grant.
 func Denied(err error) bool { return Classify(err) == ClassDenied }
 
+// DeniedWrite reports whether err is the server's refusal of a write to one key of the bucket.
+func (b *Bucket) DeniedWrite(err error, key string) bool {
+	d, ok := errors.AsType[*denial](err)
+	return ok && b.js.conn.trimAPIPrefix(d.subject) == b.js.conn.trimAPIPrefix(b.writePrefix+key)
+}
+
 // WrongRevision reports whether a write failed because the key was not at the expected revision.
 func WrongRevision(err error) bool {
 	return HasCode(err, jetstream.JSErrCodeStreamWrongLastSequence, jetstream.JSErrCodeStreamWrongLastSequenceConstant)

@@ -32,7 +32,7 @@ func TestClassify(t *testing.T) {
 		{nats.ErrMaxPayload, ClassOther, false, true},
 		{nats.ErrNoResponders, ClassNoResponder, false, true},
 		{errIgnored, ClassUnsupported, false, true},
-		{&denial{violation("Publish", "a")}, ClassDenied, false, true},
+		{&denial{violation("Publish", "a"), "a"}, ClassDenied, false, true},
 		{jetstream.ErrKeyExists, ClassConflict, false, true},
 		{jetstream.ErrMsgNotFound, ClassNotFound, false, true},
 		{jetstream.ErrStreamNotFound, ClassNotFound, false, true},

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -14,7 +13,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/natskv"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // ErrNotAtomic means that an import has changed nothing, and is possible only with single writes. Import.NotAtomic has
@@ -32,11 +30,9 @@ type Import struct {
 	Leased    []string // the keys that the prune spares
 	NotAtomic string   // why Apply needs more than one transaction, or ""
 
+	executor
 	writer    *Writer
-	origin    *natskv.Bucket // takes the transaction
-	scope     string
 	prune     string
-	revision  uint64   // the newest that the plan has seen in scope
 	keyByKey  bool     // transactions are impossible
 	writers   int      // the number of concurrent single writes
 	unchanged []Change // the file's keys that already have their values
@@ -49,7 +45,11 @@ func (c Client) NewImport(ctx context.Context, bucket, scope string, entries map
 	if err != nil {
 		return nil, Explain(err, bucket, "")
 	}
-	p := &Import{Wanted: len(wanted), writer: w, scope: scope, prune: prune, writers: writersMax}
+	p := &Import{Wanted: len(wanted), writer: w, prune: prune, writers: writersMax}
+	p.executor = executor{client: w.client, bucket: w.bucket.Name, scope: scope, rebase: p.rebaseSection}
+	if prune != "" {
+		p.fence.filters = []string{prune}
+	}
 	p.advance(entries)
 	if p.Changes, p.Leased = PlanImport(entries, wanted, prune); len(p.Changes) == 0 {
 		return p, nil
@@ -73,8 +73,8 @@ func (c Client) NewImport(ctx context.Context, bucket, scope string, entries map
 		p.keyByKey, p.NotAtomic = true, "a transaction cannot reach the origin of mirror "+bucket
 	case !p.origin.HasBatches():
 		p.keyByKey, p.NotAtomic = true, "the server has no transactions"
-	case len(p.Changes) > rollbackChangesMax, size > rollbackBytesMax:
-		p.NotAtomic = fmt.Sprintf("a transaction holds at most %s changes and %d MiB", cli.Comma(rollbackChangesMax), rollbackBytesMax>>20)
+	case len(p.Changes) > partChangesMax, size > partBytesMax:
+		p.NotAtomic = fmt.Sprintf("a transaction holds at most %s changes and %d MiB", cli.Comma(partChangesMax), partBytesMax>>20)
 	}
 	return p, nil
 }
@@ -86,6 +86,11 @@ func (p *Import) Apply(ctx context.Context) (results []ChangeResult, err error) 
 		results, err = p.applyInParts(ctx)
 	} else {
 		results, err = p.applyAll(ctx)
+	}
+	for i := range results {
+		if p.Changes[i].After == nil {
+			results[i].Revision = 0 // A single write does not learn that of a delete, so no import reports it.
+		}
 	}
 	if err != nil {
 		return results, err
@@ -107,8 +112,8 @@ func (p *Import) Apply(ctx context.Context) (results []ChangeResult, err error) 
 }
 
 func (p *Import) applyAll(ctx context.Context) ([]ChangeResult, error) {
-	t := importTxn{Import: p, writes: p.Changes, checks: p.unchanged, first: true}
-	results, err := t.commit(ctx)
+	p.fence.keys = p.unchanged
+	results, err := p.commit(ctx, p.Changes, nil)
 	if p.deniesEnclosing(err) {
 		return nil, ErrEnclosingShape
 	}
@@ -117,24 +122,6 @@ func (p *Import) applyAll(ctx context.Context) ([]ChangeResult, error) {
 		return nil, ErrNotAtomic
 	}
 	return results, p.explain(ctx, err)
-}
-
-// encloses reports whether a change is that of the enclosing shape.
-func (p *Import) encloses(c Change) bool { return !subject.Match(p.scope, c.Key) }
-
-// deniesEnclosing reports whether err denies the change of the enclosing shape. A denial names its key.
-func (p *Import) deniesEnclosing(err error) bool {
-	i := slices.IndexFunc(p.Changes, p.encloses)
-	return i >= 0 && natskv.Denied(err) && strings.Contains(err.Error(), p.Changes[i].Key)
-}
-
-// advance records that the plan agrees with entries.
-func (p *Import) advance(entries map[string]jetstream.KeyValueEntry) {
-	for key, e := range entries { // order: a maximum
-		if subject.Match(p.scope, key) {
-			p.revision = max(p.revision, e.Revision())
-		}
-	}
 }
 
 // obstacle returns a reason if the server has refused the transaction as such, and would accept each of its writes. A

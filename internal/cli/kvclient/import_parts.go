@@ -16,13 +16,6 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// An import that is not one transaction has three steps if it has shapes:
-//
-//  1. It marks the shapes as incomplete, so that exports keep their files.
-//  2. It writes the values. Each transaction requires the marks, so the import stops once another one, or a rollback,
-//     has taken over.
-//  3. It writes the final shapes.
-
 // Guarded reports whether exports can tell that the import is incomplete.
 func (p *Import) Guarded() bool {
 	marks, _ := p.shapeChanges()
@@ -76,7 +69,7 @@ func (p *Import) checkInterrupted(entries map[string]jetstream.KeyValueEntry, wa
 	return nil
 }
 
-// shapeChanges returns the writes of the first and the last step, in the same order.
+// shapeChanges returns the marks and the final shapes of an import in parts, in the same order; see executor_parts.go.
 func (p *Import) shapeChanges() (marks, finals []Change) {
 	for i, c := range slices.Concat(p.Changes, p.unchanged) {
 		if !keyfile.IsShapeKey(c.Key) {
@@ -93,7 +86,7 @@ func (p *Import) shapeChanges() (marks, finals []Change) {
 			marks, finals = append(marks, Change{c.Key, c.Before, marked}), append(finals, c)
 		}
 	}
-	if partLength(marks) < len(marks) { // This is a copy of a bucket with very many files.
+	if !fitsOnePart(marks) { // This is a copy of a bucket with very many files.
 		return nil, nil
 	}
 	return marks, finals
@@ -107,8 +100,8 @@ func (p *Import) applyInParts(ctx context.Context) ([]ChangeResult, error) {
 	isShape := func(c Change) bool {
 		return keyfile.IsShapeKey(c.Key) && slices.ContainsFunc(marks, func(m Change) bool { return m.Key == c.Key })
 	}
-	others := slices.DeleteFunc(slices.Concat(p.Changes, p.unchanged), isShape)
-	marked, err := p.write(ctx, importTxn{Import: p, writes: marks, checks: others, first: true, marks: true})
+	p.fence.keys = slices.DeleteFunc(slices.Concat(p.Changes, p.unchanged), isShape)
+	err := p.mark(ctx, p.write, marks, finals)
 	switch {
 	case p.deniesEnclosing(err):
 		return nil, ErrEnclosingShape
@@ -116,65 +109,27 @@ func (p *Import) applyInParts(ctx context.Context) ([]ChangeResult, error) {
 		p.warn("exports may see a part of this import, because it cannot write " + marks[0].Key)
 		return p.applyEach(ctx, p.Changes), nil
 	case err != nil && natskv.NoEffect(err):
-		return p.resultsOf(nil), p.explain(ctx, err)
+		return p.resultsOf(nil, nil), p.explain(ctx, err)
+	case err != nil:
+		return p.resultsOf(nil, nil), p.explainIncomplete(ctx, err)
 	}
-	done := map[string]ChangeResult{}
-	if err == nil {
-		for i, m := range marks {
-			stored := natskv.Entry{Key: m.Key, Value: m.After, Revision: marked[i].Revision}
-			marks[i] = Change{Key: m.Key, Before: newEntry(p.writer.bucket.Name, &stored)}
+	if i := slices.IndexFunc(finals, p.encloses); i >= 0 { // Other sections may have changed since the plan.
+		if finals[i].After, err = p.graft(finals[i]); err != nil {
+			return p.resultsOf(nil, nil), p.explainIncomplete(ctx, err)
 		}
-		err = p.finish(ctx, slices.DeleteFunc(slices.Clone(p.Changes), isShape), marks, finals, done)
-	}
-	return p.resultsOf(done), p.explainIncomplete(ctx, err)
-}
-
-// finish makes the second and the third step, and records the result of each write in done.
-func (p *Import) finish(ctx context.Context, values, marks, finals []Change, done map[string]ChangeResult) (err error) {
-	write := func(writes, checks []Change) error {
-		results, err := p.write(ctx, importTxn{Import: p, writes: writes, checks: checks})
-		for i, c := range writes {
-			done[c.Key] = results[i]
-		}
-		return err
 	}
 	// Deletes come last, because a reader of single keys may still need an old one.
-	puts := slices.DeleteFunc(slices.Clone(values), func(c Change) bool { return c.After == nil })
-	values = append(puts, slices.DeleteFunc(values, func(c Change) bool { return c.After != nil })...)
-	for len(values) > 0 {
-		n := partLength(values)
-		if err := write(values[:n], marks); err != nil {
-			return err
-		}
-		values = values[n:]
-	}
-	for i := range finals {
-		finals[i].Before = marks[i].Before
-		if p.encloses(finals[i]) { // Other sections may have changed since the plan.
-			if finals[i].After, err = p.graft(finals[i]); err != nil {
-				return err
-			}
-		}
-	}
-	return write(finals, nil)
-}
-
-// partLength returns how many changes from the start of a list fit into one transaction.
-func partLength(changes []Change) int {
-	size := 0
-	for i, c := range changes {
-		size += rollbackOverhead + len(c.Key) + len(c.After)
-		if i == rollbackChangesMax || i > 0 && size > rollbackBytesMax {
-			return i
-		}
-	}
-	return len(changes)
+	puts := slices.DeleteFunc(slices.Clone(p.Changes), func(c Change) bool { return isShape(c) || c.After == nil })
+	deletes := slices.DeleteFunc(slices.Clone(p.Changes), func(c Change) bool { return isShape(c) || c.After != nil })
+	values := slices.Concat(puts, deletes)
+	results, err := writeParts(ctx, p.write, values, finals)
+	return p.resultsOf(slices.Concat(values, finals), results), p.explainIncomplete(ctx, err)
 }
 
 // write commits a transaction, or makes its writes one by one where that is impossible. It returns the first error.
-func (p *Import) write(ctx context.Context, t importTxn) ([]ChangeResult, error) {
+func (p *Import) write(ctx context.Context, writes, checks []Change) ([]ChangeResult, error) {
 	if !p.keyByKey {
-		results, err := t.commit(ctx)
+		results, err := p.commit(ctx, writes, checks)
 		full := natskv.HasCode(err, api.ErrStoreFailed.ErrCode, api.ErrAccountResourcesExceeded.ErrCode)
 		if !full && p.obstacle(ctx, err) == "" {
 			return results, err
@@ -182,11 +137,12 @@ func (p *Import) write(ctx context.Context, t importTxn) ([]ChangeResult, error)
 		p.keyByKey = true
 	}
 	if p.writer.bucket.Info.Config.Mirror == nil { // A mirror may not have received the marks yet.
-		if _, err := t.compare(ctx); err != nil {
-			return t.results(0, err), err
+		if _, err := p.compare(ctx, writes, checks); err != nil {
+			return uncommitted(len(writes), err), err
 		}
 	}
-	results := p.applyEach(ctx, t.writes)
+	p.fence = fence{}
+	results := p.applyEach(ctx, writes)
 	for _, r := range results {
 		if r.Err != nil && !errors.Is(r.Err, ErrSkipped) {
 			return results, r.Err
@@ -195,8 +151,12 @@ func (p *Import) write(ctx context.Context, t importTxn) ([]ChangeResult, error)
 	return results, nil
 }
 
-// resultsOf lists the results in the order of the changes.
-func (p *Import) resultsOf(done map[string]ChangeResult) []ChangeResult {
+// resultsOf lists the results of the first of the ordered changes in the order of p.Changes.
+func (p *Import) resultsOf(ordered []Change, attempted []ChangeResult) []ChangeResult {
+	done := map[string]ChangeResult{}
+	for i, r := range attempted {
+		done[ordered[i].Key] = r
+	}
 	results := make([]ChangeResult, len(p.Changes))
 	for i, c := range p.Changes {
 		r, sent := done[c.Key]

@@ -3,11 +3,9 @@ package kvclient
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -21,14 +19,6 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Size limits for each transaction that a rollback writes. They match the server's limits, which count subjects and
-// headers as well as values.
-const (
-	rollbackChangesMax = 1000
-	rollbackBytesMax   = 16 << 20
-	rollbackOverhead   = 512
-)
-
 // Rollback is the plan that returns keys to an earlier state.
 type Rollback struct {
 	Changes []Change
@@ -39,7 +29,8 @@ type Rollback struct {
 
 	filter  string
 	marks   []Change                 // of shapes, before a rollback in several transactions
-	fences  []natskv.Op              // checks of the first transaction; see fenceImports
+	fence   fence                    // see fenceImports
+	seen    uint64                   // the newest revision of the filter at the preview
 	agedOut bool                     // the bucket's TTL is the reason for a skip
 	ttls    map[string]time.Duration // by key; see api.PastEntry.TTL
 	made    time.Time
@@ -215,148 +206,4 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 		}
 	}
 	return plan
-}
-
-// Roll carries out a rollback plan in as few transactions as possible, writing each key with compare-and-swap. It stops
-// at the first failure, and returns the results of the changes made until then.
-func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult, err error) {
-	b, err := natskv.Open(ctx, c.JS, c.Bucket)
-	if err != nil {
-		return nil, Explain(err, c.Bucket, "")
-	}
-	if err := c.mark(ctx, b, plan); err != nil {
-		return nil, c.explainRoll(err)
-	}
-	for len(results) < len(plan.Changes) {
-		remaining := plan.Changes[len(results):]
-		batch := firstBatch(remaining)
-		revision, err := c.commit(ctx, b, plan, batch, shapeChecks(remaining[len(batch):]))
-		retry := false
-		switch {
-		case err == nil:
-			for i := range batch {
-				results = append(results, ChangeResult{Revision: revision - uint64(len(batch)-1-i)})
-			}
-		case natskv.WrongRevision(err):
-			retry = forgetCompacted(ctx, b, batch)
-		case natskv.Denied(err):
-			retry = c.dropEnclosingShape(plan, batch, err)
-		}
-		if err != nil && !retry {
-			return results, c.explainRoll(err)
-		}
-	}
-	return results, nil
-}
-
-// commit makes changes in one transaction. It does without the checks where the server cannot make them.
-func (c Past) commit(ctx context.Context, b *natskv.Bucket, plan *Rollback, batch []Change, checks []natskv.Op) (revision uint64, err error) {
-	steps, err := plan.steps(batch)
-	if err != nil {
-		return 0, err
-	}
-	ops := c.ops(steps)
-	for i := range ops {
-		ops[i].Splittable = true
-	}
-	checks = slices.Concat(checks, plan.fences)
-	revision, err = b.Commit(ctx, slices.Concat(ops, checks))
-	ofKeys := slices.DeleteFunc(slices.Clone(checks), func(op natskv.Op) bool { return op.NoPutsAfter != nil })
-	for _, fewer := range [][]natskv.Op{ofKeys, nil} { // Before format 14, a server can check keys but no filter.
-		if len(fewer) < len(checks) && natskv.Permanent(err) && !natskv.WrongRevision(err) {
-			checks = fewer
-			revision, err = b.Commit(ctx, slices.Concat(ops, checks))
-		}
-	}
-	if err == nil {
-		plan.fences = nil
-	}
-	return revision, err
-}
-
-// forgetCompacted makes changes expect no entry where they expect a marker that has been compacted since the preview. It
-// reports whether there were any.
-func forgetCompacted(ctx context.Context, b *natskv.Bucket, changes []Change) (found bool) {
-	for i := range changes {
-		if c := &changes[i]; c.Before != nil && !c.Exists() {
-			last, err := b.Last(ctx, c.Key)
-			if err != nil || last.Exists() {
-				return false
-			}
-			if last.Revision == 0 {
-				c.Before, found = nil, true
-			}
-		}
-	}
-	return found
-}
-
-// explainRoll turns the error of a rollback transaction into advice for the user.
-func (c Past) explainRoll(err error) error {
-	var largest *natskv.PartsError
-	var refused *jetstream.APIError
-	switch {
-	case natskv.WrongRevision(err):
-		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the rollback was previewed", c.Bucket)}
-	case !errors.As(err, &largest) || !errors.As(err, &refused):
-		return Explain(err, c.Bucket, "")
-	}
-	e := &cli.Error{Code: cli.ExitGeneral,
-		Err: fmt.Errorf("key %s is too large for a transaction (%s)", largest.Key, cli.Plural(largest.Size, "byte"))}
-	switch uint16(refused.ErrorCode) {
-	case api.ErrMessageExceedsMaximum.ErrCode:
-		e.Hints = []string{"it exceeds the bucket's --max-value-size or the server's max_payload; raise the limit, or use a filter that excludes the key"}
-	// These errors mean that the cluster cannot accept a value that is split over several messages. An older server
-	// does not recognize the parts, so it reports a missing batch sequence or an incomplete batch.
-	case api.ErrBatchPartsHeld.ErrCode, api.ErrAtomicSequenceMissing.ErrCode, api.ErrAtomicIncomplete.ErrCode:
-		e.Err = fmt.Errorf("%w: %s", e.Err, refused.Description)
-		e.Hints = []string{"a value within about 150 bytes of the size limit needs cluster format 10; check the format: cleat cluster upgrade status",
-			"until then, raise --max-value-size or max_payload, or use a filter that excludes the key"}
-	default:
-		return Explain(err, c.Bucket, "")
-	}
-	return e
-}
-
-// firstBatch returns as many changes from the start of the list as fit in one transaction.
-func firstBatch(changes []Change) []Change {
-	size := 0
-	for i, change := range changes {
-		size += rollbackOverhead + len(change.Key) + len(change.After)
-		if i == rollbackChangesMax || size > rollbackBytesMax && i > 0 {
-			return changes[:i]
-		}
-	}
-	return changes
-}
-
-func (plan *Rollback) steps(changes []Change) (steps []Step, err error) {
-	for _, change := range changes {
-		step, err := plan.step(change)
-		if err != nil {
-			return nil, err
-		}
-		steps = append(steps, step)
-	}
-	return steps, nil
-}
-
-// step returns the conditional write that makes a change.
-func (plan *Rollback) step(change Change) (Step, error) {
-	step := Step{op: "put", key: change.Key, value: change.After, revision: new(uint64)}
-	if change.After == nil {
-		step.op = "del"
-	}
-	if change.Before != nil {
-		*step.revision = change.Before.Revision()
-	}
-	if ttl := plan.ttls[change.Key]; ttl < 0 {
-		step.ttl = "never"
-	} else if ttl > 0 { // The value keeps its deadline, rounded up to a second.
-		if ttl -= time.Since(plan.made); ttl <= 0 {
-			return step, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("the earlier value of %s expired after the rollback was previewed", change.Key)}
-		}
-		step.ttl = strconv.FormatInt(int64((ttl+time.Second-1)/time.Second), 10)
-	}
-	return step, nil
 }

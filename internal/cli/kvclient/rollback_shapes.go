@@ -80,7 +80,7 @@ func (c Past) planShapes(ctx context.Context, b *natskv.Bucket, plan *Rollback, 
 		}
 	}
 	plan.fenceImports(shapes, now)
-	if len(firstBatch(plan.Changes)) < len(plan.Changes) {
+	if !fitsOnePart(plan.Changes) {
 		plan.guard(shapes)
 	}
 	return nil
@@ -161,22 +161,16 @@ var errShapeUnreadable = errors.New("its earlier value was purged, or cannot be 
 
 // fenceImports makes the first transaction fail if a file that it changes is written after the preview. An import writes
 // only the keys that differ, so the rollback's own conditions could miss it, and leave a mixture of two versions.
-// Before format 14, only the check of the shape takes effect.
 func (plan *Rollback) fenceImports(shapes []Change, now []api.PastEntry) {
-	previewed := newest(now).Revision
+	plan.seen = newest(now).Revision
 	for _, shape := range shapes {
 		if keys, ok := subject.Intersect(plan.filter, fileKeys(shape.Key)); ok && subject.HasWildcard(keys) && plan.changesFile(shape.Key) {
-			plan.fences = append(plan.fences, natskv.Op{Key: keys, NoPutsAfter: &previewed, CheckOnly: true, NativeCheck: true})
+			plan.fence.filters = append(plan.fence.filters, keys)
 			if plan.indexOf(shape.Key) < 0 {
-				plan.fences = append(plan.fences, unchanged(shape))
+				plan.fence.keys = append(plan.fence.keys, shape)
 			}
 		}
 	}
-}
-
-// unchanged returns the condition that a key still has the revision that a change expects.
-func unchanged(c Change) natskv.Op {
-	return natskv.Op{Key: c.Key, Revision: new(c.revision()), CheckOnly: true, NativeCheck: true}
 }
 
 // guard plans a mark for each existing shape whose file changes, and moves all shapes to the end of the changes.
@@ -206,46 +200,16 @@ func (plan *Rollback) indexOf(key string) int {
 	return slices.IndexFunc(plan.Changes, func(c Change) bool { return c.Key == key })
 }
 
-// mark writes the plan's marks, and makes the final write of each shape expect its mark.
-func (c Past) mark(ctx context.Context, b *natskv.Bucket, plan *Rollback) error {
-	for _, m := range plan.marks {
-		revision, err := c.commit(ctx, b, plan, []Change{m}, nil)
-		switch {
-		case err == nil:
-			plan.Changes[plan.indexOf(m.Key)].Before = c.entry(&api.PastEntry{Key: m.Key, Revision: revision, Value: m.Before.Value()})
-		case natskv.Permanent(err) && !natskv.WrongRevision(err):
-			c.warn(fmt.Sprintf("hosts may get a part of the rollback, because %s cannot be marked as incomplete: %v", m.Key, err))
-		default:
-			return err
-		}
-	}
-	return nil
-}
-
-// shapeChecks returns the conditions that the shapes at the end of the remaining changes are still as expected. They
-// stop a rollback when an import takes over its file.
-func shapeChecks(remaining []Change) (checks []natskv.Op) {
-	for _, c := range slices.Backward(remaining) {
-		if !keyfile.IsShapeKey(c.Key) {
-			break
-		}
-		if c.Exists() {
-			checks = append(checks, unchanged(c))
-		}
-	}
-	return checks
-}
-
-// dropEnclosingShape removes from the plan the outermost shape of a denied batch that is outside the filter, because a
-// user may be allowed to write only a section. It reports whether there was one.
-func (c Past) dropEnclosingShape(plan *Rollback, batch []Change, denial error) bool {
+// dropEnclosingShape removes from the plan the outermost shape of a denied transaction that is outside the filter,
+// because a user may be allowed to write only a section. It returns the shape's key, or "".
+func (c Past) dropEnclosingShape(plan *Rollback, failed []Change, cause error) string {
 	for _, key := range slices.Backward(keyfile.ShapeKeysAbove(plan.filter)) {
-		if len(plan.Changes) > 1 && slices.ContainsFunc(batch, func(c Change) bool { return c.Key == key }) {
+		if natskv.Denied(cause) && len(plan.Changes) > 1 && slices.ContainsFunc(failed, func(c Change) bool { return c.Key == key }) {
 			i := plan.indexOf(key)
 			plan.Changes = slices.Delete(plan.Changes, i, i+1)
-			c.warnOfShape(key, denial)
-			return true
+			c.warnOfShape(key, cause)
+			return key
 		}
 	}
-	return false
+	return ""
 }

@@ -38,7 +38,7 @@ func TestLargeRollbackMarksTheShapeUntilItIsComplete(t *testing.T) {
 		plan, err := good.PlanRollback(b.ctx, filter)
 		b.check(err)
 		b.put("app.l.1549", "changed after the preview")
-		plan.fences = nil // The put stands for one that follows the first transaction.
+		plan.fence = fence{} // The put stands for one that follows the first transaction.
 		done, err := good.Roll(b.ctx, plan)
 		if shape := b.current()[shapeKey]; err == nil || !keyfile.IsIncomplete(shapeKey, []byte(shape), filter) {
 			t.Fatalf("%s: the interrupted rollback left %s (%v)", filter, shape, err)
@@ -89,7 +89,7 @@ func TestRollbackConflictsWithAnImportAfterItsPreview(t *testing.T) {
 		plan, err := first.PlanRollback(b.ctx, ">")
 		b.check(err)
 		if !checksFilters {
-			plan.fences[0].Key = "p..>" // The server refuses this as it refuses every filter before format 14.
+			plan.fence.filters[0] = "p..>" // The server refuses this as it refuses every filter before format 14.
 		}
 		b.importNested(late, "p.>")
 		if _, err := first.Roll(b.ctx, plan); cli.ExitCode(err) != cli.ExitConflict {
@@ -103,6 +103,36 @@ func TestRollbackConflictsWithAnImportAfterItsPreview(t *testing.T) {
 	b.put("p.lock._cleat.queue", "{}")
 	_, err = first.Roll(b.ctx, plan)
 	b.check(err)
+}
+
+// The server checks only one filter in a transaction, so the client must compare the keys of two files.
+func TestRollbackComparesWhereTheServerCannotCheck(t *testing.T) {
+	t.Parallel()
+	b := startRetained(t, "memory")
+	b.importNested(`{"a":1,"b":1}`, "")
+	b.put("q._shape", b.current()["p._shape"])
+	good := b.at(b.put("q.a", "1"))
+	b.put("p.a", "2")
+	b.put("q.a", "2")
+	plan, err := good.PlanRollback(b.ctx, ">")
+	b.check(err)
+	b.put("p.b", "3")
+	if _, err := good.Roll(b.ctx, plan); cli.ExitCode(err) != cli.ExitConflict || b.current()["p.a"] != "2" {
+		t.Fatalf("the rollback mixed two versions: %v, %v", b.current(), err)
+	}
+}
+
+func TestRollbackDoesNotUndoAPurgeAfterItsPreview(t *testing.T) {
+	t.Parallel()
+	b := startRetained(t, "memory")
+	good := b.at(b.put("secret", "1"))
+	b.check(b.store.Delete(b.ctx, "secret"))
+	plan, err := good.PlanRollback(b.ctx, ">")
+	b.check(err)
+	b.check(b.store.Purge(b.ctx, "secret"))
+	if _, err := good.Roll(b.ctx, plan); cli.ExitCode(err) != cli.ExitConflict || len(b.current()) > 0 {
+		t.Fatalf("the rollback left %v: %v", b.current(), err)
+	}
 }
 
 func TestImportDoesNotReleaseAPartOfAnother(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 func TestRollbackPlan(t *testing.T) {
@@ -27,13 +28,15 @@ func TestRollbackPlan(t *testing.T) {
 	}
 	plan := Past{}.plan(then, now, &jetstream.StreamConfig{Metadata: map[string]string{api.MetadataKeepTTL: "true"}})
 	plan.made = time.Now()
-	batch, err := plan.steps(plan.Changes)
+	x := &executor{keepsMarkers: true, ttl: plan.ttlHeader}
+	batch, err := x.writeOps(plan.Changes)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var got []string
 	for _, m := range batch {
-		got = append(got, fmt.Sprintf("%s %s %q @%d %.1s", m.op, m.key, m.value, *m.revision, m.ttl))
+		op := map[bool]string{true: "del", false: "put"}[m.Operation == kv.Delete]
+		got = append(got, fmt.Sprintf("%s %s %q @%d %.1s", op, m.Key, m.Value, *m.Revision, m.Header.Get(jetstream.MsgTTLHeader)))
 	}
 	want := []string{`put changed "old" @1 `, `put compacted "old" @0 `, `put deleted "old" @2 `, `put empty "" @0 `,
 		`put inherits "old" @5 n`, `del recreated "" @7 `, `put ttl "old" @0 3`}
@@ -46,7 +49,7 @@ func TestRollbackPlan(t *testing.T) {
 	}
 
 	plan.made = plan.made.Add(-2 * time.Hour)
-	if _, err := plan.steps(plan.Changes); err == nil {
+	if _, err := x.writeOps(plan.Changes); err == nil {
 		t.Error("a value that expired after the preview is written")
 	}
 }
