@@ -28,17 +28,12 @@ func patternOf(args []string) string {
 }
 
 // firstLines shortens a list for a message.
-func firstLines(lines []string) []string {
-	if more := len(lines) - problemsShown; more > 0 {
-		return append(lines[:problemsShown:problemsShown], fmt.Sprintf("and %d more", more))
-	}
-	return lines
-}
+func firstLines(lines []string) []string { return cli.FirstLines(lines) }
 
 // noteKeys prints a message that ends with a list of keys, unless the list is empty.
 func noteKeys(text string, keys []string) {
 	if len(keys) > 0 {
-		note(text + ": " + strings.Join(firstLines(keys), ", "))
+		note(text + ": " + cli.List(keys))
 	}
 }
 
@@ -144,19 +139,8 @@ func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error
 // enclosingShape returns the shape above the prefix that covers the file's keys, or nil. existing are the keys that the
 // bucket has below the prefix.
 func (o *fileFlags) enclosingShape(ctx context.Context, search kvclient.ShapeSearch, existing keyfile.Keys) (jetstream.KeyValueEntry, error) {
-	scope := keyfile.Join(o.Prefix, ">")
-	if o.Prefix == "" || existing.Covering(scope) != "" {
-		return nil, nil
-	}
 	search.Insist = o.Nested
-	shape, unreadable, err := search.Covering(ctx, scope)
-	if unreadable != "" && o.Nested && len(existing) > 0 {
-		note("warning: " + o.Prefix + " is treated as a file of its own, because the user may not read the shape " + unreadable)
-	}
-	if shape == nil || keyfile.PrefixOf(shape.Key()) == o.Prefix {
-		return nil, err
-	}
-	return shape, nil
+	return search.Enclosing(ctx, o.Prefix, existing)
 }
 
 // refused explains why the file that was read last is refused.

@@ -5,8 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
+	"os"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -19,7 +18,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // changeRecord is one key that an import has changed, or would change.
@@ -37,9 +35,6 @@ type importOptions struct {
 	input      fileFlags
 	prune      string
 	force, dry bool
-
-	enclosing string // the key of the shape of which the file is a section
-	separate  bool   // the file gets a shape of its own, because the enclosing one cannot be changed
 }
 
 func newImportCommand(k *kvCommand) *cobra.Command {
@@ -48,6 +43,7 @@ func newImportCommand(k *kvCommand) *cobra.Command {
 		Use:   "import <bucket> <file>",
 		Short: "Import keys from a file, after a preview of the changes",
 		Long: `Imports keys from a file, or from standard input if the file is "-". It previews the changes and asks for confirmation.
+Without a terminal, the preview has only the names of the keys, unless you pass --dry-run.
 
 The format is detected from the file's name and content; --format overrides it:
 
@@ -96,27 +92,31 @@ func (o *importOptions) run(ctx context.Context, r *clientRun, args []string) er
 	if err != nil {
 		return err
 	}
-	err = o.importFile(ctx, r, bucket, file)
+	prune, err := filterBelow(o.input.Prefix, o.prune)
+	if err != nil {
+		note("warning: nothing is pruned, because " + err.Error())
+	}
+	source := &kvclient.FileImport{Client: r.Client, Bucket: bucket, File: file, Prefix: o.input.Prefix, Nested: o.input.Nested, Prune: prune}
+	err = o.importFile(ctx, r, source)
 	if errors.Is(err, kvclient.ErrEnclosingShape) {
 		if err := r.out.Flush(); err != nil { // The warning belongs between the two previews.
 			return err
 		}
-		o.separateShape(err)
-		err = o.importFile(ctx, r, bucket, file) // It previews and asks again.
+		source.SeparateShape(err)
+		err = o.importFile(ctx, r, source) // It previews and asks again.
 	}
 	return err
 }
 
-func (o *importOptions) separateShape(reason error) {
-	note(fmt.Sprintf("warning: the section gets a shape of its own, because the import cannot change %s: %v", o.enclosing, reason))
-	o.enclosing, o.separate = "", true
-}
-
-func (o *importOptions) importFile(ctx context.Context, r *clientRun, bucket string, file *keyfile.File) error {
-	plan, err := o.plan(ctx, r, bucket, file)
-	if err != nil {
+func (o *importOptions) importFile(ctx context.Context, r *clientRun, source *kvclient.FileImport) error {
+	bucket, file := source.Bucket, source.File
+	plan, err := source.Plan(ctx)
+	if errors.As(err, new(*keyfile.Refusal)) {
+		return o.input.refused(err)
+	} else if err != nil {
 		return err
 	}
+	noteKeys("--prune keeps the keys of leases, sessions and locks", plan.Leased)
 	for _, renaming := range file.Renamed {
 		if text := fmt.Sprintf("renamed %q to %s", renaming.From, renaming.To); r.out.Structured() {
 			note(text)
@@ -125,106 +125,12 @@ func (o *importOptions) importFile(ctx context.Context, r *clientRun, bucket str
 		}
 	}
 	if !r.out.Structured() {
-		showPlan(r, plan.Changes, plan.Wanted)
+		showPlan(r, plan.Changes, plan.Wanted, showsValues(o.force, o.dry))
 	}
 	if err = o.apply(ctx, r, bucket, plan); errors.Is(err, kvclient.ErrNotAtomic) {
 		err = o.apply(ctx, r, bucket, plan) // It warns and asks again.
 	}
 	return err
-}
-
-func (o *importOptions) plan(ctx context.Context, r *clientRun, bucket string, file *keyfile.File) (*kvclient.Import, error) {
-	scope := keyfile.Join(o.input.Prefix, ">")
-	entries, err := r.Entries(ctx, bucket, scope, true)
-	if err != nil {
-		return nil, err
-	}
-	prune, err := filterBelow(o.input.Prefix, o.prune)
-	if err != nil {
-		note("warning: nothing is pruned, because " + err.Error())
-	} else if prune != "" {
-		if err := r.RequireAll(ctx, bucket, prune, "--prune"); err != nil {
-			return nil, err
-		}
-	}
-	for _, key := range file.Skipped { // It is in the file, so it must not be pruned.
-		delete(entries, keyfile.Join(o.input.Prefix, key))
-	}
-	wanted, err := o.wanted(ctx, r, bucket, file, entries, prune)
-	if err != nil {
-		return nil, err
-	}
-	plan, err := r.NewImport(ctx, bucket, scope, entries, wanted, prune)
-	if err != nil {
-		return nil, err
-	}
-	existing, leftover := kvclient.Values(entries), kvclient.Values(entries)
-	for _, change := range plan.Changes {
-		delete(leftover, change.Key)
-	}
-	maps.DeleteFunc(leftover, func(key string, _ []byte) bool { return wanted[key] != nil })
-	if o.input.Nested {
-		existing = leftover // A value may become a mapping if its key is pruned.
-	}
-	if err := file.CheckParents(existing); err != nil {
-		return nil, o.input.refused(err)
-	}
-	if problems := plan.ExceededLimits(); len(problems) > 0 && o.enclosing != "" && strings.HasPrefix(problems[0], o.enclosing+":") {
-		o.separateShape(errors.New("it would exceed a size limit"))
-		return o.plan(ctx, r, bucket, file)
-	} else if len(problems) > 0 {
-		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the import exceeds a size limit"),
-			Hints: append(firstLines(problems), "nothing was changed")}
-	}
-	noteKeys("--prune keeps the keys of leases, sessions and locks", plan.Leased)
-	if o.input.Nested {
-		noteKeys("warning: an export also has these keys, which the file lacks; delete them with --prune", slices.Sorted(maps.Keys(leftover)))
-	} else {
-		noteKeys("warning: the bucket keeps list elements that the file lacks; delete them with --prune", file.StaleElements(leftover))
-	}
-	return plan, nil
-}
-
-// wanted returns the keys of the file, with its shape in the right place. If that is an enclosing shape, it adds the
-// shape's entry to entries.
-func (o *importOptions) wanted(ctx context.Context, r *clientRun, bucket string, file *keyfile.File,
-	entries map[string]jetstream.KeyValueEntry, prune string) (wanted keyfile.Keys, err error) {
-	scope, own := keyfile.Join(o.input.Prefix, ">"), keyfile.Join(o.input.Prefix, keyfile.ShapeKey)
-	existing := kvclient.Values(entries)
-	shapes := existing.Shapes()
-	maps.DeleteFunc(shapes, func(key string, _ []byte) bool { return key != own && prune != "" && subject.Match(prune, key) })
-	var outer jetstream.KeyValueEntry
-	if !o.separate {
-		if outer, err = o.input.enclosingShape(ctx, kvclient.ShapeSearch{Client: r.Client, Bucket: bucket}, existing); err != nil {
-			return nil, err
-		}
-	}
-	if outer != nil {
-		shapes[outer.Key()] = outer.Value()
-	}
-	if !o.input.Nested {
-		if key := shapes.Covering(scope); key != "" && file.Keys[own] == nil {
-			note("warning: " + key + " describes an earlier file; to update it for export --nested, pass --nested")
-		}
-		if err := shapes.CheckTypes(file.Keys); err != nil {
-			note("warning: " + err.Error())
-		}
-		return file.Keys, nil
-	}
-	wanted, err = file.Keys.PlaceShape(o.input.Prefix, shapes)
-	if outer == nil {
-		return wanted, err
-	}
-	o.enclosing = outer.Key()
-	if err != nil {
-		o.separateShape(err)
-		return o.wanted(ctx, r, bucket, file, entries, prune)
-	}
-	entries[o.enclosing] = outer
-	if wanted.Incomplete(scope) != "" {
-		note("warning: exports keep waiting, because " + o.enclosing + " records an incomplete import or rollback of more than this section")
-	}
-	return wanted, nil
 }
 
 func (o *importOptions) apply(ctx context.Context, r *clientRun, bucket string, plan *kvclient.Import) error {
@@ -251,11 +157,21 @@ func (o *importOptions) apply(ctx context.Context, r *clientRun, bucket string, 
 	return cmp.Or(err, reportImport(r, bucket, plan.Changes, results))
 }
 
-func showPlan(r *clientRun, changes []kvclient.Change, wanted int) {
+// showsValues reports whether a preview is for a person. The output of an unattended command is often a CI log, in
+// which values could be secrets.
+func showsValues(force, dry bool) bool {
+	return dry || cli.IsTerminal(os.Stdout) || !force && cli.IsTerminal(os.Stdin)
+}
+
+func showPlan(r *clientRun, changes []kvclient.Change, wanted int, withValues bool) {
 	marks := map[string]string{"create": "+", "update": "~", "delete": "-"}
 	counts := make(map[string]int)
 	for _, c := range changes {
 		counts[c.Kind()]++
+		if !withValues {
+			r.out.Printf("%s %s\n", marks[c.Kind()], c.Key)
+			continue
+		}
 		var values []string
 		if c.Exists() {
 			values = append(values, preview(c.Before.Value()))

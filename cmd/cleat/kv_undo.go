@@ -196,7 +196,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 				return err
 			}
 			warnOfMissedChanges(ctx, r.Client, past.Bucket)
-			showRollback(r, plan)
+			showRollback(r, plan, showsValues(force, dry))
 			if err := checkRollback(plan, past.Bucket, filter); err != nil {
 				return errors.Join(err, reportImport(r, past.Bucket, nil, nil))
 			}
@@ -218,7 +218,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 	return cmd
 }
 
-func showRollback(r *clientRun, plan *kvclient.Rollback) {
+func showRollback(r *clientRun, plan *kvclient.Rollback, withValues bool) {
 	kept := plan.Equal
 	for _, c := range plan.Changes {
 		if c.After != nil {
@@ -226,7 +226,7 @@ func showRollback(r *clientRun, plan *kvclient.Rollback) {
 		}
 	}
 	if !r.out.Structured() {
-		showPlan(r, plan.Changes, kept)
+		showPlan(r, plan.Changes, kept, withValues)
 	}
 	for _, s := range plan.Skipped {
 		fmt.Fprintf(cli.Stderr, "cleat: skipping %s: %s\n", s.Key, s.Reason)

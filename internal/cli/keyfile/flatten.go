@@ -45,7 +45,7 @@ func (f *File) addContainer(key string, n *node, depth int) {
 	}
 	outer := f.list
 	if n.Kind == kindList {
-		f.addList(key)
+		f.doc().lists = append(f.doc().lists, key)
 		f.list = cmp.Or(outer, key)
 	}
 	f.addItems(key+".", n, depth)

@@ -214,7 +214,7 @@ func (o Nesting) expectsKeys(s *slot) bool {
 }
 
 func (o Nesting) buildScalar(s *slot) (*node, error) {
-	if n := scalar(s.shape.Kind, *s.value, o.Format); n != nil {
+	if n := scalar(s.shape.Kind, withoutFinalNewline(s.shape.Kind, *s.value), o.Format); n != nil {
 		return n, nil
 	}
 	if s.binding() {

@@ -45,6 +45,18 @@ func infer(text string) kind {
 	return kindString
 }
 
+// withoutFinalNewline removes the line ending that an editor or echo adds to a number or a boolean. In other types it may
+// be a part of the value.
+func withoutFinalNewline(k kind, text string) string {
+	line, ended := strings.CutSuffix(text, "\n")
+	line = strings.TrimSuffix(line, "\r")
+	typed := k == kindInteger || k == kindFloat || k == kindNumber || k == kindBoolean || k == kindPlain && parserDependent.MatchString(line)
+	if ended && typed {
+		return line
+	}
+	return text
+}
+
 // scalar returns a value as a format spells it, or nil if it is not of type k. Writers emit the text of every kind but
 // strings and binary data as it is, so this function is what keeps a value from injecting syntax.
 func scalar(k kind, text string, format Format) *node {

@@ -35,9 +35,9 @@ func (c *Change) message() *nats.Msg {
 	return m
 }
 
-// ExceededLimits describes each size limit that the changes would certainly exceed.
-func (p *Import) ExceededLimits() (problems []string) {
-	c, b := p.writer.client, p.writer.bucket
+// exceededLimits describes each size limit that the changes would certainly exceed.
+func (p *Import) exceededLimits() (problems []string) {
+	b := p.writer.bucket
 	cfg, total := &b.Info.Config, int64(b.Info.State.Bytes)
 	overhead := recordOverhead
 	if cfg.Storage == jetstream.MemoryStorage {
@@ -50,16 +50,9 @@ func (p *Import) ExceededLimits() (problems []string) {
 		if change.After == nil {
 			continue // Deletes come last, so they make no room.
 		}
-		m := change.message()
-		size := int64(m.Size())
-		if c.Message != "" {
-			m.Header.Set(api.HeaderMessage, c.Message) // It counts only toward max_payload.
-		}
-		switch {
-		case int64(m.Size()) > c.Conn.MaxPayload():
-			problems = append(problems, fmt.Sprintf("%s: %d bytes with headers, but the server's max_payload is %d", change.Key, m.Size(), c.Conn.MaxPayload()))
-		case cfg.MaxMsgSize > 0 && size > int64(cfg.MaxMsgSize):
-			problems = append(problems, fmt.Sprintf("%s: %d bytes with headers, but the bucket's maximum value size is %d", change.Key, size, cfg.MaxMsgSize))
+		size := int64(change.message().Size())
+		if problem := p.checkValueSize(change); problem != "" {
+			problems = append(problems, problem)
 		}
 		if change.Before == nil {
 			total += size + int64(overhead+len(b.ReadSubject(change.Key)))
@@ -71,6 +64,27 @@ func (p *Import) ExceededLimits() (problems []string) {
 		problems = append(problems, fmt.Sprintf("the bucket would hold at least %d bytes before any pruning, but its maximum size is %d", total, cfg.MaxBytes))
 	}
 	return problems
+}
+
+// checkValueSize describes a put if the server would refuse it for its size.
+func (p *Import) checkValueSize(change Change) string {
+	c, valueMax, m := p.client, int(p.writer.bucket.Info.Config.MaxMsgSize), change.message()
+	size := m.Size()
+	if c.Message != "" {
+		m.Header.Set(api.HeaderMessage, c.Message) // It counts only toward max_payload.
+	}
+	switch {
+	case int64(m.Size()) > c.Conn.MaxPayload():
+		return fmt.Sprintf("%s: %d bytes with headers, but the server's max_payload is %d", change.Key, m.Size(), c.Conn.MaxPayload())
+	case valueMax > 0 && size > valueMax:
+		return fmt.Sprintf("%s: %d bytes with headers, but the bucket's maximum value size is %d", change.Key, size, valueMax)
+	}
+	return ""
+}
+
+// exceedsValueLimit reports whether the import would write a value to key that is too large.
+func (p *Import) exceedsValueLimit(key string) bool {
+	return slices.ContainsFunc(p.Changes, func(c Change) bool { return c.Key == key && p.checkValueSize(c) != "" })
 }
 
 // checkKeyLength describes the longest key if the server would refuse it.

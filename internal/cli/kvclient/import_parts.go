@@ -64,7 +64,7 @@ func (p *Import) checkInterrupted(entries map[string]jetstream.KeyValueEntry, wa
 			continue
 		}
 		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("nothing was changed: %w", err),
-			Hints: []string{"repeat that command with the same options, roll it back, or delete such keys with --prune " + cli.Words(p.scope)}}
+			Hints: []string{"repeat that command with the same options, or roll it back"}}
 	}
 	return nil
 }
@@ -106,7 +106,7 @@ func (p *Import) applyInParts(ctx context.Context) ([]ChangeResult, error) {
 	case p.deniesEnclosing(err):
 		return nil, ErrEnclosingShape
 	case (natskv.Denied(err) || tooLarge(err)) && !slices.ContainsFunc(p.Changes, isShape):
-		p.warn("exports may see a part of this import, because it cannot write " + marks[0].Key)
+		p.client.warn("exports may see a part of this import, because it cannot write " + marks[0].Key)
 		return p.applyEach(ctx, p.Changes), nil
 	case err != nil && natskv.NoEffect(err):
 		return p.resultsOf(nil, nil), p.explain(ctx, err)
@@ -185,8 +185,8 @@ func (p *Import) explainIncomplete(ctx context.Context, err error) error {
 		Hints: []string{"exports keep their files until an import of these keys completes, or you roll them back"}}
 }
 
-func (p *Import) warn(text string) {
-	if warn := p.writer.client.Warn; warn != nil {
-		warn(text)
+func (c Client) warn(text string) {
+	if c.Warn != nil {
+		c.Warn(text)
 	}
 }

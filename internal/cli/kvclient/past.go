@@ -152,12 +152,6 @@ func (c Past) warnOfSplit() {
 	}
 }
 
-func (c Past) warn(text string) {
-	if c.Warn != nil {
-		c.Warn(text)
-	}
-}
-
 func (c Past) entry(e *api.PastEntry) jetstream.KeyValueEntry { return pastEntry(c.Bucket, e) }
 
 // Get returns the entries of keys, in the order given. If some keys had no value, it returns the others together with

@@ -52,6 +52,22 @@ func (s ShapeSearch) Covering(ctx context.Context, filter string) (shape jetstre
 	return nil, unreadable, nil
 }
 
+// Enclosing returns the shape above a prefix that covers its keys, or nil. existing are the keys below the prefix.
+func (s ShapeSearch) Enclosing(ctx context.Context, prefix string, existing keyfile.Keys) (jetstream.KeyValueEntry, error) {
+	scope := keyfile.Join(prefix, ">")
+	if prefix == "" || existing.Covering(scope) != "" {
+		return nil, nil
+	}
+	shape, unreadable, err := s.Covering(ctx, scope)
+	if unreadable != "" && s.Insist && len(existing) > 0 {
+		s.Client.warn(prefix + " is treated as a file of its own, because the user may not read the shape " + unreadable)
+	}
+	if shape == nil || keyfile.PrefixOf(shape.Key()) == prefix {
+		return nil, err
+	}
+	return shape, nil
+}
+
 var errUnreadable = &natskv.Kind{Class: natskv.ClassDenied, Text: "the user may not read the key"}
 
 // read returns the value of a key, or nil.
