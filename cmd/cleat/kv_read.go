@@ -196,7 +196,7 @@ type lsFlags struct {
 	revision                     uint64 // as of which; 0: now
 	at                           kvclient.Moment
 	page                         pageFlags
-	key                          string // the filter, if it has no wildcard
+	emptyHint                    func() string // for a filter without a wildcard that matches nothing; otherwise nil
 }
 
 func (k *kvCommand) lsCommand() *cobra.Command {
@@ -220,7 +220,7 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 				filter = args[1]
 			}
 			if !strings.ContainsAny(filter, "*>") {
-				f.key = filter
+				f.emptyHint = func() string { return "no key is named " + filter + "; " + r.HowToListBelow(ctx, args[0], filter) }
 			}
 			if f.at.Given() {
 				return listAt(ctx, r, args[0], filter, f)
@@ -286,8 +286,8 @@ func (r *clientRun) showList(bucket string, found []keyRecord, f lsFlags) error 
 			r.showKeys(bucket, found, f)
 		}
 		r.out.Printf("No keys found in bucket\n")
-		if f.key != "" {
-			note(fmt.Sprintf("no key is named %s; to list the keys below it: %s", f.key, r.Target.Command("cleat", "kv", "ls", bucket, f.key+".>")))
+		if f.emptyHint != nil {
+			note(f.emptyHint())
 		}
 	case f.verbose:
 		r.showKeys(bucket, found, f)

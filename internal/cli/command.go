@@ -22,7 +22,9 @@ func Main(root *cobra.Command, options *Options, args []string) int {
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		e := Usagef("%w", explainValue(err))
-		if near := nearestFlag(cmd.Flags(), err); near != "" {
+		if hint := hintForFlag(cmd, err); hint != "" {
+			e.Hints = append(e.Hints, hint)
+		} else if near := nearestFlag(cmd.Flags(), err); near != "" {
 			e.Hints = append(e.Hints, "did you mean --"+near+"?")
 		}
 		e.Hints = append(e.Hints, "see "+cmd.CommandPath()+" --help")
@@ -121,21 +123,6 @@ func Args(pattern string) cobra.PositionalArgs {
 // suggestionDistance is how many letters a command's name may be off to be suggested.
 const suggestionDistance = 2
 
-// natsCommands are those of the nats tool that people look for here.
-var natsCommands = []string{"account", "bench", "con", "consumer", "context", "ctx", "events", "object", "pub", "rep", "reply", "req", "request",
-	"rtt", "s", "schema", "service", "str", "stream", "sub", "top", "traffic"}
-
-// taskHints answers the words that name a task for which cleat has a flag or another command.
-var taskHints = map[string][]string{
-	"undo": {"return keys to an earlier state: cleat kv rollback BUCKET --to TIME"},
-	"unlock": {"take a lock from its holder: cleat kv del BUCKET KEY",
-		"free the lock of a dead holder immediately: cleat lock BUCKET KEY --release TOKEN"},
-	"user":  {addUserHint},
-	"users": {addUserHint},
-}
-
-const addUserHint = "add a user to a generated cluster: cleat init DIRECTORY --add-user NAME --grant ACTIONS:BUCKET"
-
 // Group makes cmd one that only holds others: alone it prints its help, an unknown subcommand is an
 // error.
 func Group(cmd *cobra.Command) *cobra.Command {
@@ -145,10 +132,7 @@ func Group(cmd *cobra.Command) *cobra.Command {
 			return cmd.Help()
 		}
 		e := Usagef("unknown command %q for %q", args[0], cmd.CommandPath())
-		// The other groups have their own meaning of undo.
-		if hints := taskHints[args[0]]; hints != nil && (!cmd.HasParent() || cmd.Name() == "kv") {
-			e.Hints = slices.Clone(hints)
-		} else {
+		if e.Hints = hintsForTask(cmd, args[0]); e.Hints == nil {
 			for _, s := range suggestions(cmd, args[0]) {
 				e.Hints = append(e.Hints, "did you mean "+s+"?")
 			}

@@ -3,12 +3,16 @@ package cli
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strconv"
 	"strings"
 )
+
+// ErrNoTerminal is the error of Confirm when there is nobody to ask.
+var ErrNoTerminal = errors.New("cannot ask for confirmation without a terminal")
 
 // Prompter asks the user. It refuses to unless standard input is a terminal and there is one to show
 // the question on: one that nobody sees must not be answered by what happens to be on standard input.
@@ -44,7 +48,7 @@ func (p *Prompter) prefix() string {
 func (p *Prompter) Confirm(ctx context.Context, question string) error {
 	out := p.screen()
 	if out == nil {
-		e := Usagef("cannot ask for confirmation without a terminal")
+		e := Usagef("%w", ErrNoTerminal)
 		e.Hints = []string{"skip the confirmation with --force"}
 		return e
 	}

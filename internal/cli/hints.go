@@ -1,0 +1,83 @@
+package cli
+
+import (
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// This file answers the commands and flags that users of other tools guess. They get a hint and not an alias, because
+// the behavior would differ from the one that they know.
+
+// natsCommands are those of the nats tool that people look for here.
+var natsCommands = []string{"account", "bench", "con", "consumer", "context", "ctx", "events", "object", "pub", "rep", "reply", "req", "request",
+	"rtt", "s", "schema", "service", "str", "stream", "sub", "top", "traffic"}
+
+// taskHint answers the words that name a task for which cleat has a flag or another command.
+type taskHint struct {
+	words  []string
+	groups []string // the commands after which the words have this meaning
+	hints  []string
+}
+
+var rootAndKV, everyGroup = []string{"cleat", "kv"}, []string{"cleat", "kv", "cluster"}
+
+var taskHints = []taskHint{
+	{[]string{"undo"}, rootAndKV, []string{"undo a change: cleat kv rollback BUCKET --before REVISION"}},
+	{[]string{"unlock"}, rootAndKV, []string{"take a lock from its holder: cleat kv del BUCKET KEY",
+		"free the lock of a dead holder immediately: cleat lock BUCKET KEY --release TOKEN"}},
+	{[]string{"user", "users"}, rootAndKV, []string{"add a user to a generated cluster: cleat init DIRECTORY --add-user NAME --grant ACTIONS:BUCKET"}},
+	{[]string{"member", "members", "endpoint", "nodes"}, everyGroup, []string{"list the servers: cleat cluster status", "check their health: cleat cluster check"}},
+	{[]string{"snapshot", "save", "bgsave"}, everyGroup, []string{"back up all buckets: cleat backup create DIRECTORY", "restore them: cleat backup restore DIRECTORY"}},
+	{[]string{"ttl", "pttl", "expire", "setex"}, rootAndKV, []string{"show a bucket's TTL: cleat kv info BUCKET",
+		"write a key that expires: cleat kv put BUCKET KEY VALUE --ttl 1m"}},
+	{[]string{"incr", "incrby", "decr", "decrby"}, rootAndKV, []string{"there is no increment; read the value and its revision: cleat kv get BUCKET KEY",
+		"then write the new value, and repeat both after exit code 4: cleat kv update BUCKET KEY VALUE REVISION"}},
+}
+
+// hintsForTask returns the hints for an unknown command of a group, or nil.
+func hintsForTask(group *cobra.Command, word string) []string {
+	for _, t := range taskHints {
+		if slices.Contains(t.words, strings.ToLower(word)) && slices.Contains(t.groups, group.Name()) {
+			return slices.Clone(t.hints)
+		}
+	}
+	return nil
+}
+
+// filterCommands names the command that does the work of another for all keys of a filter.
+var filterCommands = map[string]string{"get": "export", "export": "export", "ls": "ls", "tree": "tree", "watch": "watch", "del": "del", "log": "log"}
+
+// hintForFlag returns the hint for a flag that a command lacks, or "".
+func hintForFlag(cmd *cobra.Command, err error) string {
+	unknown, ok := errors.AsType[*pflag.NotExistError](err)
+	if !ok {
+		return ""
+	}
+	has := func(name string) bool { return cmd.Flags().Lookup(name) != nil }
+	// pflag reads a long flag with one dash, as consul has them, as a list of short ones.
+	name := unknown.GetSpecifiedName()
+	if short := unknown.GetSpecifiedShortnames(); short != "" {
+		name, _, _ = strings.Cut(short, "=")
+	}
+	switch name {
+	case "prefix", "recurse", "recursive":
+		if with := filterCommands[cmd.Name()]; with != "" && cmd.Parent().Name() == "kv" {
+			return "select the keys below a prefix with a filter: cleat kv " + with + " BUCKET 'PREFIX.>'"
+		}
+	case "rev":
+		for _, flag := range []string{"revision", "before", "at"} {
+			if has(flag) {
+				return "did you mean --" + flag + "?"
+			}
+		}
+	case "endpoint", "endpoints", "http-addr":
+		if has("server") {
+			return "name the servers with --server nats://HOST:4222,nats://HOST:4222, or in $NATS_URL"
+		}
+	}
+	return ""
+}
