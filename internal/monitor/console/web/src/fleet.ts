@@ -31,6 +31,7 @@ export interface Fleet {
   all: boolean; // stats of all servers are known
   servers: Server[];
   troubles: Trouble[];
+  unchecked: string; // why the cluster could not be checked, or ""
 }
 
 interface Varz { server_name: string; start: string; cpu: number; mem: number; connections: number; in_msgs: number; out_msgs: number; cluster?: { name?: string } }
@@ -131,6 +132,7 @@ export async function look(): Promise<Fleet> {
     all: stats.length > 0,
     servers: [...servers.values()].sort((a, b) => (a.name < b.name ? -1 : 1)),
     troubles: findings(checked, server(varz.server_name)),
+    unchecked: checked?.data ? "" : checked?.error?.description ?? `no reply, or no permission to publish to ${checkSubject}`,
   };
 }
 
@@ -156,10 +158,8 @@ async function check(nc: NatsConnection | undefined): Promise<CheckReply | undef
 
 /** findings lists the problems that the check found. Without a result, only this server's health is known. */
 function findings(reply: CheckReply | undefined, own: Server): Trouble[] {
-  const all = reply?.data?.problems.map((p) => ({ bad: p.level === "critical", text: p.text })) ?? [
-    { bad: false, text: `the cluster could not be checked: ${reply?.error?.description ?? `no reply, or no permission to publish to ${checkSubject}`}` },
-    ...(own.problem ? [{ bad: true, text: `server ${own.name} is not healthy: ${own.problem}` }] : []),
-  ];
+  const all = reply?.data?.problems.map((p) => ({ bad: p.level === "critical", text: p.text })) ??
+    (own.problem ? [{ bad: true, text: `server ${own.name} is not healthy: ${own.problem}` }] : []);
   return all.sort((a, b) => Number(b.bad) - Number(a.bad));
 }
 

@@ -262,10 +262,20 @@ export function unanswered(err: unknown): boolean {
 }
 
 /** write stores a value if the key's last revision is still the one given; 0: if there is none. Without lease, it detaches the key. */
-export async function write(b: Bucket, key: string, value: Uint8Array, revision: number, ttl = "", lease = ""): Promise<number> {
+export async function write(b: Bucket, key: string, value: Uint8Array, revision: number, ttl = "", lease = "", reason = ""): Promise<number> {
   const h = headers();
   if (lease) h.set(leaseHeader, lease);
-  return publish(b, key, value, revision, { ...(ttl ? { ttl } : {}), ...(lease ? { headers: h } : {}) });
+  for (const [name, text] of Object.entries(reasonHeader(reason))) h.set(name, text);
+  return publish(b, key, value, revision, { ...(ttl ? { ttl } : {}), headers: h });
+}
+
+const reasonBytesMax = 1024;
+
+/** reasonHeader returns the header that records the reason for a write, or none for an empty reason. */
+export function reasonHeader(reason: string): Record<string, string> {
+  const text = reason.replace(/\p{Cc}/gu, " ").trim();
+  if (new TextEncoder().encode(text).length > reasonBytesMax) throw new Error(`The reason is too long. The limit is ${reasonBytesMax} bytes.`);
+  return text ? { "Cleat-Message": text } : {};
 }
 
 /** remove leaves a marker in place of the value, on the same condition. With purge the history goes, too. */

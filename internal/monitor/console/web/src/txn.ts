@@ -2,10 +2,12 @@
 import { headers, nuid } from "@nats-io/nats-core";
 import { type Change, kindOfChange, live } from "./changes";
 import { message } from "./session";
-import { type Bucket, now, openBucket, unanswered } from "./store";
+import { type Bucket, now, openBucket, reasonHeader, unanswered } from "./store";
+import { encode } from "./text";
 
 export interface Step extends Change {
   deadline?: number; // of the value's own TTL, on the clock of performance.now; 0: it has none
+  reason?: string;
 }
 
 // The server's bounds on one transaction, which count subjects and headers too.
@@ -47,10 +49,10 @@ async function transact(b: Bucket, batch: Step[], checks: Change[] = []): Promis
 }
 
 /** commitInBatches commits transactions in order and marks their changes as made. It stops at the first that fails. */
-export async function commitInBatches(b: Bucket, changes: Step[], progress: (done: number) => void): Promise<void> {
+export async function commitInBatches(b: Bucket, changes: Step[], progress: (done: number) => void, reason = ""): Promise<void> {
   let done = 0;
   for (const batch of batchesOf(changes)) {
-    await transact(b, batch);
+    await transact(b, batch.map((step) => ({ ...step, reason })));
     for (const step of batch) step.done = "made";
     progress((done += batch.length));
   }
@@ -71,7 +73,7 @@ export async function commitImport(b: Bucket, changes: Change[]): Promise<void> 
 
 /** fieldsOf returns the headers that make a step a conditional write. */
 function fieldsOf(step: Step): Record<string, string> {
-  const fields: Record<string, string> = { "Nats-Expected-Last-Subject-Sequence": String(step.before?.revision ?? 0) };
+  const fields: Record<string, string> = { "Nats-Expected-Last-Subject-Sequence": String(step.before?.revision ?? 0), ...reasonHeader(step.reason ?? "") };
   if (step.after === null) fields["KV-Operation"] = "DEL";
   if (step.lease) fields["Cleat-Lease"] = step.lease;
   const seconds = Math.ceil(((step.deadline ?? 0) - performance.now()) / 1_000);
@@ -110,7 +112,7 @@ async function commit(b: Bucket, batch: Step[], valueMax: number, checks: Change
     const fields = { "Nats-Batch-Id": id, ...fieldsOf(step) };
     const ending: Record<string, string> = last ? { "Nats-Batch-Commit": "1" } : {};
     const whole = { ...fields, "Nats-Batch-Sequence": String(checks.length + i + 1), ...ending };
-    const overhead = Object.entries(whole).reduce((n, [name, text]) => n + `${name}: ${text}\r\n`.length, "NATS/1.0\r\n\r\n".length);
+    const overhead = Object.entries(whole).reduce((n, [name, text]) => n + encode(`${name}: ${text}\r\n`).length, "NATS/1.0\r\n\r\n".length);
     if (overhead + value.length <= Math.min(payloadMax, valueMax > 0 ? valueMax : Infinity)) {
       await send(step, whole, value, i === 0 || last);
       continue;

@@ -552,6 +552,27 @@ step("an audited bucket shows who wrote a key, and why", async () => {
   await page.context().close();
 });
 
+step("an edit records its reason, and warns of a value that contradicts a nested file's shape", async () => {
+  const page = await as("bob");
+  await page.getByRole("link", { name: "audited" }).click();
+  await saveNew(page, "app._shape", '{"cleat_shape":1,"type":"mapping","items":[{"name":"port","type":"integer"}]}');
+  await saveNew(page, "app.port", "5432\n");
+  await button(page, "Edit").click();
+  await write(page, "54x");
+  await button(page, "Review").click();
+  await see(page, "its shape has the type integer");
+  await page.getByLabel("Reason").fill("größer");
+  await button(page, "Save anyway").click();
+  await page.locator(".about q", { hasText: "größer" }).waitFor();
+  await page.context().close();
+});
+
+step("a user who may not check the cluster is not told that it is degraded", async () => {
+  const page = await as("reader", "#/cluster");
+  await see(page, /^Not checked\.$/);
+  await page.context().close();
+});
+
 step("streams show what waits", async () => {
   await ada.getByRole("link", { name: "Streams" }).click();
   await ada.getByRole("link", { name: "KV_shop" }).click();

@@ -5,8 +5,9 @@ import { plural } from "../format";
 import { tell } from "../session";
 import type { Bucket } from "../store";
 import { batchesOf, commitImport } from "../txn";
+import { Contradictions, useContradictions } from "../parts/shape";
 import { Difference } from "../parts/text";
-import { Dialog, Empty, Problem, useAction } from "../parts/ui";
+import { Dialog, Empty, focused, Problem, useAction } from "../parts/ui";
 
 const shownMax = 500;
 const words = { create: "new", update: "changed", delete: "deleted", same: "unchanged" } as const;
@@ -26,6 +27,7 @@ export function Changes(p: Props) {
   const [done, setDone] = useState(0);
   const [state, setState] = useState<"preview" | "made">("preview");
   const action = useAction();
+  const problems = useContradictions(p.bucket, all, null);
   const failed = all.filter((c) => c.done === "failed").length;
   const unknown = all.filter((c) => c.done === "unknown").length;
   const fits = batchesOf(all).length <= 1;
@@ -44,14 +46,15 @@ export function Changes(p: Props) {
       {all.length > 0 && <ChangeList changes={p.changes} />}
       {p.note && <p class="quiet">{p.note}</p>}
       {p.atomic && !fits && <p class="problem">This is not atomic, so readers may see a part of it: a transaction holds at most 1,000 changes and 16 MiB.</p>}
+      <Contradictions problems={problems} />
       <Problem error={action.error} />
       {state === "made" && failed > 0 && <p class="problem" role="alert">{plural(failed, "key")} could not be changed.</p>}
       {state === "made" && unknown > 0 && <p class="problem" role="alert">The outcome is unknown for {plural(unknown, "key")}.</p>}
       <footer>
         {action.busy && <progress value={done} max={all.length} />}
         <button type="button" onClick={() => p.onClose(state === "made")}>{state === "made" || !all.length ? "Close" : "Cancel"}</button>
-        {state === "preview" && all.length > 0 && (
-          <button type="button" class="main" autofocus disabled={action.busy} onClick={make}>{p.verb}</button>
+        {state === "preview" && all.length > 0 && problems && (
+          <button type="button" class="main" ref={focused} disabled={action.busy} onClick={make}>{p.verb}</button>
         )}
       </footer>
     </Dialog>

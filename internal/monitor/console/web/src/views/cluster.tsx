@@ -24,9 +24,11 @@ export function Cluster() {
         <h1>{fleet.name ? `Cluster ${fleet.name}` : "Server"}</h1>
         {!fleet.all && fleet.servers.length > 1 && <button type="button" onClick={() => setSigning(true)}>Show all servers…</button>}
       </div>
-      <section class={`health ${bad ? "bad" : fleet.troubles.length ? "warn" : "good"}`} role="status">
+      <section class={`health ${bad ? "bad" : fleet.troubles.length ? "warn" : fleet.unchecked ? "unknown" : "good"}`} role="status">
         {lost ? (
           <p><b>Connection lost.</b> The data below is stale. The console reconnects automatically, or you can open it on another server.</p>
+        ) : fleet.troubles.length === 0 && fleet.unchecked ? (
+          <p><b>Not checked.</b> This server is healthy, but the state of the cluster is unknown: {fleet.unchecked}.</p>
         ) : fleet.troubles.length === 0 ? (
           <p><b>Healthy.</b> {fleet.leader !== null && `${plural(fleet.servers.length, "server")} online. The meta leader is ${fleet.leader}.`}</p>
         ) : (

@@ -9,6 +9,8 @@ import { tell } from "../session";
 import { type Bucket, Conflict, type Entry, get, mayWrite, settingsOf, validKey, Watch, write } from "../store";
 import { check, decode, encode, indent, type Kind, kindOf, kindOfText, nameOfKind } from "../text";
 import type { Editor } from "../parts/code";
+import { Reason } from "../parts/reason";
+import { Contradictions, useContradictions } from "../parts/shape";
 import { Difference, Value } from "../parts/text";
 import { Ago, Empty, Field, focused, Problem, Since, useAction, useKeys, useLoad } from "../parts/ui";
 import { Changes } from "./changes";
@@ -175,6 +177,8 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const [file, setFile] = useState<Uint8Array | null>(null);
   const [theirs, setTheirs] = useState(false);
   const [ttl, setTTL] = useState(ttlOf(p.base));
+  const [reason, setReason] = useState("");
+  const problems = useContradictions(p.bucket, draft ? [{ key: p.name, after: draft }] : [], draft);
   const initial = live(p.base)?.value ?? new Uint8Array();
   const binary = decode(initial) === null;
   const [kind, setKind] = useState<Kind>(() => (kinds.includes(kindOf(initial)) ? kindOf(initial) : "text"));
@@ -210,7 +214,7 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const store = () =>
     action.run(async () => {
       try {
-        own.current = await write(p.bucket, p.name, draft!, seen?.revision ?? 0, ttlHeader(p.bucket, ttl), live(seen)?.lease);
+        own.current = await write(p.bucket, p.name, draft!, seen?.revision ?? 0, ttlHeader(p.bucket, ttl), live(seen)?.lease, reason);
       } catch (err) {
         if (!(err instanceof Conflict)) throw err;
         // The watch tells it as well, perhaps a moment later.
@@ -223,8 +227,8 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const onKey = (e: KeyboardEvent) => {
     if ((e.ctrlKey || e.metaKey) && e.key === "s") {
       e.preventDefault();
-      if (draft) void store();
-      else review();
+      if (!draft) review();
+      else if (problems?.length === 0) void store();
     }
   };
 
@@ -293,13 +297,15 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
           {live(seen)?.claim && <p>The key is a lock. Its holder stops, and nobody can take the lock until you delete the key.</p>}
           {live(seen)?.session && <p>The key is ephemeral. It will belong to this page, and is deleted after you close the page.</p>}
           {wrong && !file && <p class="problem">{wrong}</p>}
+          <Contradictions problems={problems} />
+          <Reason bucket={p.bucket} value={reason} onInput={setReason} />
         </>
       )}
       <Problem error={action.error} />
       <footer>
         <button type="button" onClick={() => (draft ? back() : p.onClose(false))}>{draft ? "Back to editor" : "Cancel"}</button>
         {draft ? (
-          <button type="button" class="main" ref={focused} disabled={action.busy || (before !== null && same(before, draft) && ttl === ttlOf(seen))} onClick={store}>Save</button>
+          problems && <button type="button" class="main" ref={focused} disabled={action.busy || (before !== null && same(before, draft) && ttl === ttlOf(seen))} onClick={store}>{problems.length ? "Save anyway" : "Save"}</button>
         ) : (
           <button type="button" class="main" title="Ctrl+S" onClick={review}>Review</button>
         )}
