@@ -1,0 +1,38 @@
+package guide
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func TestIndexListsEveryDecision(t *testing.T) {
+	index, err := os.ReadFile("../../docs/dev/adr/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	records, _ := filepath.Glob("../../docs/dev/adr/0*.md")
+	for _, record := range records {
+		if name := filepath.Base(record); !strings.Contains(string(index), "("+name+")") {
+			t.Errorf("the index does not list %s", name)
+		}
+	}
+}
+
+func TestRecipesNameExistingFiles(t *testing.T) {
+	page, err := os.ReadFile("../../docs/dev/recipes.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	paths := regexp.MustCompile("`(\\w+/[\\w/.]+)`").FindAllStringSubmatch(string(page), -1)
+	for _, m := range paths {
+		if !resolves("../../"+m[1], "") && !resolves("../../internal/"+m[1], "") {
+			t.Errorf("%s does not exist", m[1])
+		}
+	}
+	if len(paths) < 30 {
+		t.Errorf("only %d paths were found", len(paths))
+	}
+}
