@@ -44,7 +44,7 @@ func configHome() (string, error) {
 	}
 	home, err := os.UserHomeDir()
 	if err != nil {
-		return "", fmt.Errorf("cannot find the context files: %w", err)
+		return "", err
 	}
 	return filepath.Join(home, ".config"), nil
 }
@@ -69,12 +69,18 @@ func ContextNames() []string {
 	return names
 }
 
-// selectedContext is the name in context.txt, "" if none is selected.
-func selectedContext(home string) (string, error) {
-	data, err := os.ReadFile(filepath.Join(home, "nats", "context.txt"))
-	if errors.Is(err, fs.ErrNotExist) {
+// selectedContext returns the name in context.txt, or "" if none is selected. A service often has no home directory, or
+// one that it may not enter. The latter is an error only without a URL, because the default server may be the wrong one.
+func selectedContext(hasURL bool) (string, error) {
+	home, err := configHome()
+	if err != nil {
 		return "", nil
 	}
+	file := filepath.Join(home, "nats", "context.txt")
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) || err != nil && hasURL {
+		return "", nil
+	}
+	data, err := os.ReadFile(file)
 	if err != nil {
 		return "", fmt.Errorf("cannot read the selected context: %w", err)
 	}
@@ -83,7 +89,7 @@ func selectedContext(home string) (string, error) {
 
 // loadContext reads a context: by name, from a .json file, or the selected one when name is empty. It
 // returns the name it found, "" when there is no context to read, which is not an error.
-func loadContext(name string) (Settings, string, error) {
+func loadContext(name string, hasURL bool) (Settings, string, error) {
 	var s Settings
 	if strings.HasSuffix(name, ".json") {
 		if _, err := os.Stat(name); err == nil {
@@ -91,19 +97,20 @@ func loadContext(name string) (Settings, string, error) {
 			return s, base, readContext(&s, name)
 		}
 	}
-	home, err := configHome()
-	if err != nil {
-		return s, "", err
-	}
 	which := "context"
 	if name == "" {
-		which = "the selected context"
-		if name, err = selectedContext(home); err != nil || name == "" {
+		selected, err := selectedContext(hasURL)
+		if err != nil || selected == "" {
 			return s, "", err
 		}
+		which, name = "the selected context", selected
 	}
 	if strings.ContainsAny(name, `/\`) || strings.Contains(name, "..") {
 		return s, "", Usagef("invalid context name %q", name)
+	}
+	home, err := configHome()
+	if err != nil {
+		return s, "", WithHints(fmt.Errorf("cannot find context %q: %w", name, err), "set HOME, or give the path of the context's .json file")
 	}
 	err = readContext(&s, filepath.Join(home, "nats", "context", name+".json"))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -120,7 +120,7 @@ func (o *Options) load() (Settings, string, error) {
 	var name string
 	if !o.NoContext {
 		var err error
-		if s, name, err = loadContext(o.Context); err != nil {
+		if s, name, err = loadContext(o.Context, o.Settings.URL != ""); err != nil {
 			return s, name, err
 		}
 	}
