@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,6 +12,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 )
+
+// errNeverCopied is the problem of a stream that existed, but whose first copy did not finish.
+var errNeverCopied = errors.New("no other usable backup contains it")
 
 // planner finds the restore point of each requested stream.
 type planner struct {
@@ -25,7 +29,8 @@ type planner struct {
 }
 
 // plan chooses a restore point for each selected stream. It searches the backups from newest to oldest, and uses an
-// older backup only for streams that the newer ones cannot restore.
+// older backup only for streams that the newer ones cannot restore. A restore of everything goes ahead without the
+// streams that were never copied, because no other choice would bring them back; plan lists those in o.uncopied.
 func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*point, error) {
 	heads, err := s.candidates(c, o)
 	if err != nil {
@@ -53,6 +58,12 @@ func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*poi
 		}
 		if err := p.consult(h, line); err != nil {
 			return nil, err
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.problems)) {
+		if len(o.Streams) == 0 && len(p.points) > 0 && errors.Is(p.problems[name], errNeverCopied) {
+			o.uncopied = append(o.uncopied, name)
+			delete(p.problems, name)
 		}
 	}
 	if len(p.problems) > 0 {
@@ -157,8 +168,7 @@ func (p *planner) consult(h *head, line *timeline) error {
 	for _, name := range line.missed {
 		if p.wants(name) && p.problems[name] == nil {
 			p.problems[name] = &cli.Error{Code: cli.ExitNotFound,
-				Err:   fmt.Errorf("cannot restore %s%s: partial backup %s lacks it, and no other usable backup contains it", kv.Label(name), p.when(), h.ID),
-				Hints: []string{"restore the others by name: --bucket NAME or --stream NAME"}}
+				Err: fmt.Errorf("cannot restore %s%s: partial backup %s lacks it, and %w", kv.Label(name), p.when(), h.ID, errNeverCopied)}
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(line.segments)) {
@@ -242,9 +252,26 @@ func (o *RestoreOptions) noteLeftOut(c *catalog, points []*point) {
 	for _, p := range points {
 		delete(left, p.name)
 	}
+	for _, name := range o.uncopied { // They have an error of their own.
+		delete(left, name)
+	}
 	if len(left) > 0 {
 		o.Notify(fmt.Sprintf("warning: leaving out %s, which had been deleted or were not backed up yet at that time; "+
 			"to get them, add --stream NAME or another --to-time",
 			strings.Join(slices.Sorted(maps.Keys(left)), ", ")))
 	}
+}
+
+// uncopiedError ends a restore of everything that had to leave out streams. It returns nil if there are none.
+func (o *RestoreOptions) uncopiedError() error {
+	if len(o.uncopied) == 0 {
+		return nil
+	}
+	var labels []string
+	for _, name := range o.uncopied {
+		labels = append(labels, kv.Label(name))
+	}
+	return &cli.Error{Code: cli.ExitNotFound,
+		Err:   fmt.Errorf("cannot restore %s, whose first copy never finished", strings.Join(labels, ", ")),
+		Hints: []string{"the rest of the restore is complete, so repeating it changes nothing"}}
 }

@@ -39,7 +39,8 @@ type RestoreOptions struct {
 	// RollbackFlags are the flags with which kv rollback reaches the same target and server.
 	RollbackFlags []string
 
-	account string // the connection's account; empty if unknown
+	account  string   // the connection's account; empty if unknown
+	uncopied []string // see plan
 }
 
 // Restored describes a restored stream.
@@ -71,7 +72,7 @@ type job struct {
 }
 
 // Restore creates streams from the backups. It creates nothing until it has checked all stream names and all required
-// files. If it fails partway, it returns the streams restored so far along with the error.
+// files. If it fails partway, or a stream was never copied, it returns the restored streams along with the error.
 func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOptions) ([]Restored, error) {
 	server := source{kvclient.Client{Session: session}}
 	c, jobs, err := s.prepare(ctx, server, &o)
@@ -123,7 +124,7 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 			}
 		}
 	}
-	return done, nil
+	return done, o.uncopiedError()
 }
 
 func errWritten(label string) *cli.Error {
@@ -159,8 +160,8 @@ func (s *Store) prepare(ctx context.Context, server source, o *RestoreOptions) (
 	if err != nil {
 		return nil, nil, err
 	}
-	if o.As != "" && len(points) > 1 {
-		return nil, nil, cli.Usagef("--as renames one bucket, but %d streams are selected: add --bucket NAME", len(points))
+	if selected := len(points) + len(o.uncopied); o.As != "" && selected > 1 {
+		return nil, nil, cli.Usagef("--as renames one bucket, but %d streams are selected: add --bucket NAME", selected)
 	}
 	var jobs, mirrors []*job
 	for _, p := range points {
