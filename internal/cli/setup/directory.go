@@ -36,6 +36,7 @@ const (
 // Files in a host's directory.
 const (
 	serverFile      = "cleat.conf"
+	scriptFile      = "install.sh"
 	pinsFile        = "pins.conf"
 	certificateFile = "server.pem"
 	keyFile         = "server-key.pem"
@@ -112,6 +113,11 @@ func (d *directory) read(name string) (data []byte, exists bool) {
 			return c.data, c.data != nil
 		}
 	}
+	return d.readStored(name)
+}
+
+// readStored returns a file's contents without the pending changes.
+func (d *directory) readStored(name string) (data []byte, exists bool) {
 	data, err := os.ReadFile(filepath.Join(d.root, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, false

@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -53,13 +54,42 @@ func TestGitGetsNoSecret(t *testing.T) {
 			}
 		}
 	}
+}
 
-	// A team that commits encrypted secrets has no such file, and does not get one.
-	f.remove(ignoreFile)
-	f.init(Options{})
-	if f.read(ignoreFile) != "" {
-		t.Error("an existing directory got a .gitignore")
+func TestDirectoryWithoutIgnoreFile(t *testing.T) {
+	repository := t.TempDir()
+	f := fixture{t, filepath.Join(repository, "clusters", "prod")}
+	f.init(Options{Hosts: hosts, Backup: "s3://b/p"})
+	generated := f.read(ignoreFile)
+	_, secrets := f.split()
+	git := func(args ...string) {
+		t.Helper()
+		if out, err := exec.Command("git", append([]string{"-C", f.dir}, args...)...).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v\n%s", args, err, out)
+		}
 	}
+	expect := func(ignore, warning string) {
+		t.Helper()
+		if got := f.init(Options{}); f.read(ignoreFile) != ignore || !strings.Contains(got, warning) || warning == "" && got != "[]" {
+			t.Fatalf("want the warning %q, got %s and:\n%s", warning, got, f.read(ignoreFile))
+		}
+	}
+	f.remove(ignoreFile)
+	expect(generated, "")
+
+	git("init", repository)
+	git("add", ".")
+	f.remove(ignoreFile)
+	expect(generated, "")
+
+	// A team may commit its secrets encrypted.
+	f.remove(ignoreFile)
+	git("add", ".")
+	expect("", fmt.Sprintf("git tracks %d secret files, such as %s/ca-key.pem, so no .gitignore", len(secrets), f.dir))
+	git("rm", "-rf", "--cached", ".")
+	expect(generated, "")
+	git("add", "--force", "passwords/app")
+	expect(generated, "git tracks 1 secret file, such as "+f.dir+"/passwords/app.")
 }
 
 func TestCheckoutNeedsCurrentSecrets(t *testing.T) {

@@ -50,9 +50,6 @@ func plan(dir string, o Options, renew bool, now time.Time) (*generator, error) 
 	}
 	g := &generator{directory: d, passwords: make(map[string]string)}
 	g.Cluster, g.First = d.state.Cluster, len(d.state.Hosts) == 0
-	if g.First {
-		g.derive(ignoreFile, public, g.render("gitignore", Host{}))
-	}
 	g.BackupEnv = maps.Clone(g.BackupEnv) // The state keeps the previous variables until the plan is complete.
 	before := slices.Clone(g.Hosts)
 	if g.Added, err = g.apply(filepath.Base(d.root), o); err != nil {
@@ -93,6 +90,9 @@ func Check(dir string, now time.Time) error {
 
 func (g *generator) checkCurrent(dir string) error {
 	for _, c := range g.pending {
+		if g.updatesScript(c) {
+			continue
+		}
 		manifest := g.Kubernetes != nil && path.Dir(c.name) == kubernetesDir
 		if manifest || slices.ContainsFunc(g.Hosts, func(h Host) bool { return path.Dir(c.name) == h.Address }) {
 			return fmt.Errorf("%s is out of date; first run: cleat init %s", c.name, cli.Words(dir))
@@ -116,6 +116,7 @@ func Run(dir string, o Options, now time.Time) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	g.protectSecrets(dir)
 	g.appendID(now)
 	if g.Kubernetes != nil {
 		g.recordRun()
@@ -165,7 +166,7 @@ func (g *generator) configurations() {
 	for _, h := range g.Hosts {
 		g.deriveServerFile(h)
 		g.derive(h.file("routes.conf"), public, g.render("routes.conf", h))
-		g.derive(h.file("install.sh"), executable, g.render("install.sh", h))
+		g.derive(h.file(scriptFile), executable, g.render(scriptFile, h))
 		g.derive(h.file("compat.sh"), public, g.render("compat.sh", h))
 		g.copy(authorityFile, h.Address, public)
 		g.set(h.file(hashesFile), secret, hashes)

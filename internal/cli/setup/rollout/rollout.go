@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli/setup"
@@ -98,7 +97,7 @@ func (r *Rollout) check(ctx context.Context, all []setup.Host) (steps []step, er
 			return nil, err
 		}
 		s := step{h, r.options()}
-		if !strings.Contains(r.read(h.Address, "install.sh"), "--checked") {
+		if setup.ScriptVersion(r.read(h.Address, "install.sh")) < setup.ScriptChecks {
 			r.say("warning: cannot check %s first, because its install.sh is an edited one of version 0.6; merge install.sh.new", h.Address)
 			steps = append(steps, s)
 			continue

@@ -91,13 +91,11 @@ func (r *Rollout) backupAge(h setup.Host, found map[setup.Host]installed) (age s
 // checkCertificate checks a changed certificate on the workstation, because a host of version 0.6 accepts any. It leaves
 // custom TLS settings, and keys and certificates that only the host has, to the host's check.
 func (r *Rollout) checkCertificate(h setup.Host, files installed) error {
-	const generated = `cert_file: "server.pem", key_file: "server-key.pem", ca_file: "ca.pem", verify: true`
 	same := func(name string) bool {
 		return strings.TrimSpace(r.read(h.Address, name)) == strings.TrimSpace(files[name])
 	}
-	settings := r.read(h.Address, "cleat.conf")
 	switch {
-	case !strings.Contains(settings, generated), strings.Contains(settings, "insecure"), r.read(h.Address, "server-key.pem") == "":
+	case !setup.HasGeneratedRouteTLS(r.read(h.Address, "cleat.conf")), r.read(h.Address, "server-key.pem") == "":
 		return nil
 	case same("server.pem") && same("ca.pem"), files["server.pem"] != files.original("server.pem"):
 		return nil
@@ -106,7 +104,7 @@ func (r *Rollout) checkCertificate(h setup.Host, files installed) error {
 	var c config.Config
 	c.Cluster.Port = 6222
 	c.Cluster.TLS = &config.TLS{CertFile: in("server.pem"), KeyFile: in("server-key.pem"), CAFile: in("ca.pem")}
-	if strings.Contains(r.read(h.Address, "routes.conf"), h.Address) {
+	if setup.HasRoute(r.read(h.Address, "routes.conf"), h) {
 		c.Cluster.Advertise = h.Address
 	}
 	err := c.RouteCertificateWarning(time.Now())
