@@ -19,7 +19,7 @@ import (
 
 func (k *clusterCommand) recoverCommand() *cobra.Command {
 	var from, saveTo string
-	var accept bool
+	var accept, preview bool
 	var key keyFlags
 	cmd := &cobra.Command{
 		Use:         "recover --from DIRECTORY [--i-accept-loss]",
@@ -41,6 +41,9 @@ buckets regain their configured number of replicas.`,
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if from == "" {
 			return cli.Usagef("--from is required: give the data directory of the surviving server")
+		}
+		if preview && accept {
+			return cli.Usagef("--preview cannot be combined with --i-accept-loss")
 		}
 		if cmd.Flags().Changed("save-to") {
 			if !accept || saveTo == "" {
@@ -64,12 +67,14 @@ buckets regain their configured number of replicas.`,
 		} else {
 			printRecovery(out, report)
 		}
-		return errors.Join(err, out.Flush(), accepted(accept))
+		return errors.Join(err, out.Flush(), accepted(accept || preview))
 	}
 	key.add(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "data `DIRECTORY` (store_dir) of the surviving server")
 	cmd.Flags().StringVar(&saveTo, "save-to", "", "first copy the data to this new or empty `DIRECTORY`")
 	cmd.Flags().BoolVar(&accept, "i-accept-loss", false, "recover, and permanently discard the data that only the other servers had")
+	cmd.Flags().BoolVar(&preview, "preview", false, "exit with 0 after the report")
+	cmd.Flags().Lookup("preview").Hidden = true // It is for apply.sh on Kubernetes.
 	return cmd
 }
 

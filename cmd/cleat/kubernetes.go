@@ -66,7 +66,8 @@ surplus servers. It succeeds when every pod runs what was applied, and is safe t
 	f.BoolVar(&o.IgnoreBackup, "ignore-backup", false, "succeed even if the backup does not work")
 	f.StringVar(&o.Recover, "recover", "", "after the loss of most volumes, preview a recovery from the volume of `POD`")
 	f.BoolVar(&o.AcceptLoss, "i-accept-loss", false, "with --recover: copy the volume, recover, and discard what only the others had")
-	f.Int32Var(&seconds, "timeout", 300, "the limit of each wait, in `SECONDS`")
+	// If the scheduler misses that a claim was bound, it takes five and a half minutes to try the pod again.
+	f.Int32Var(&seconds, "timeout", 420, "the limit of each wait, in `SECONDS`")
 	return cmd
 }
 
@@ -99,7 +100,8 @@ func printKubernetesSteps(w io.Writer, dir, flag string, r *setup.Result) {
 	if !r.First {
 		return
 	}
-	fmt.Fprintf(w, "\nBefore that, choose the volumes' class and size in %s. Afterward, --context %s works through:\n\n", in("kustomization.yaml"), in(setup.Context("app")))
+	fmt.Fprintf(w, "\nBefore that, choose the volumes' class and size in %s. If there is a node for each server,\n"+
+		"also enable its patch for separate nodes. Afterward, --context %s works through:\n\n", in("kustomization.yaml"), in(setup.Context("app")))
 	fmt.Fprintf(w, "    kubectl -n %s port-forward %s-0 %d %d\n", k.Namespace, r.ObjectName(), r.Port, r.MonitorPort())
 	if r.Backup != "" && len(r.BackupEnv) == 0 {
 		fmt.Fprint(w, "\nThe backup uses its pods' role. For access keys or another endpoint, run again with --backup-env.\n")

@@ -33,14 +33,21 @@ func (r *roster) hashed() (users []string) {
 	return users
 }
 
+// PasswordHashes returns the hashes in a hashes.conf by user.
+func PasswordHashes(text string) map[string]string {
+	hashes := map[string]string{}
+	for _, f := range outline(text) {
+		if user, ok := strings.CutPrefix(f.key, hashPrefix); ok && userPattern.MatchString(user) {
+			hashes[user] = unquote(f.text)
+		}
+	}
+	return hashes
+}
+
 // recoverHashes adopts a hashes.conf that was copied from a host after the directory was lost.
 func (g *generator) recoverHashes() {
 	if text, exists := g.read(hashesFile); exists && g.First {
-		for _, f := range outline(string(text)) {
-			if user, ok := strings.CutPrefix(f.key, hashPrefix); ok && userPattern.MatchString(user) {
-				g.state.Hashes[user] = unquote(f.text)
-			}
-		}
+		maps.Copy(g.state.Hashes, PasswordHashes(string(text)))
 		g.state.Digests[hashesFile] = digest(text)
 	}
 }

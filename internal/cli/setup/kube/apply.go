@@ -42,6 +42,7 @@ type applier struct {
 	replicas int   // want.count, and the surplus servers that have yet to leave
 
 	newTarget *target // to be recorded once the checks have passed
+	published bool    // the users' Secrets have been applied
 }
 
 // Apply returns nil once every pod runs the kustomization of d, and the cluster is available.
@@ -88,10 +89,23 @@ func (a *applier) updateBackup(ctx context.Context) error {
 		}
 		n, s := d.Spec.Replicas, d.Status
 		if !d.exists() || s.ObservedGeneration < d.Metadata.Generation || s.Replicas != n || s.UpdatedReplicas != n || s.AvailableReplicas != n {
-			return fmt.Errorf("the servers are up to date, but the backup is not; see: %s", a.suggest("logs", a.selector(componentLabel, "backup")))
+			return fmt.Errorf("the servers are up to date, but the backup is not: %w", a.backupError(ctx))
 		}
 		return nil
 	})
+}
+
+func (a *applier) backupError(ctx context.Context) error {
+	pods, err := a.list(ctx, "pods", a.selector(componentLabel, "backup"))
+	if err != nil {
+		return err
+	}
+	for _, p := range pods {
+		if !p.ready() && !p.deleting() {
+			return a.diagnose(p, p.Metadata.Name)
+		}
+	}
+	return fmt.Errorf("its rollout has not finished; see: %s", a.suggest("describe", "deployment", nameOf(a.want.backup)))
 }
 
 // warningGrace is how long a warning may take to clear. One that stays, such as a nearly full quota, fails no run.
@@ -123,7 +137,7 @@ func (a *applier) verify(ctx context.Context) error {
 		for _, p := range status.Problems {
 			warnings = append(warnings, p.Text)
 		}
-		warnings = append(warnings, a.layoutWarnings(s)...)
+		warnings = append(warnings, a.layoutWarnings(ctx, s)...)
 		return nil
 	})
 	if err != nil {
@@ -137,23 +151,6 @@ func (a *applier) verify(ctx context.Context) error {
 	}
 	a.say("OK: %d servers run %s", a.want.count, containerOf(a.want.servers)["image"])
 	return nil
-}
-
-func (a *applier) layoutWarnings(s state) (all []string) {
-	nodes := map[string]bool{}
-	for i := range a.want.count {
-		nodes[s.pods[i].Spec.NodeName] = true
-	}
-	if len(nodes) < a.want.count {
-		all = append(all, "several servers share a node, so its loss can cost the quorum")
-	}
-	for _, i := range ordinals(s.claims) {
-		if i >= a.want.count && !s.claims[i].deleting() {
-			all = append(all, fmt.Sprintf("kept the volume of %s, because the cluster has not approved its deletion; if you do not need it: %s",
-				a.pod(i), a.suggest("delete", "pvc", a.claim(i))))
-		}
-	}
-	return all
 }
 
 // prune deletes the Secrets of removed users, earlier versions of the servers' files, and the tasks of killed runs.

@@ -110,7 +110,7 @@ func TestInterruptedApplyIsCompleted(t *testing.T) {
 			f.dieAt = 0
 			err := f.apply(Options{})
 			current := f.count(func(s *server) bool { return s.member && s.image == "v2" })
-			if err != nil || f.replicas != 3 || f.members() != 3 || current != 3 || len(f.servers) != 3+strings.Count(f.out.String(), "kept the volume") {
+			if err != nil || f.replicas != 3 || f.members() != 3 || current != 3 || f.password != "v2" || len(f.servers) != 3+strings.Count(f.out.String(), "kept the volume") {
 				t.Fatalf("after an interruption at call %d: %v after %s\n%s", call, err, f.acts, &f.out)
 			}
 		}

@@ -1,7 +1,9 @@
 package kube
 
 import (
+	"cmp"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -31,8 +33,14 @@ type fake struct {
 	replicas              int
 	servers               map[int]*server // those with a claim
 
-	vetoed       bool // ok-to-stop fails
-	lost, needed bool // a bucket is lost; or it will be when a removed server stops
+	size, wantedSize string            // of the StatefulSet's claims, which is "" while that is deleted; and in the kustomization
+	zones            map[string]string // by node; nil forbids reading the nodes
+	password         string            // in the Secret of the user web; that of a pod is its image's name
+	task             func(*object)     // changes the pod of a task
+
+	vetoed       bool   // ok-to-stop fails
+	vetoedPod    string // or it fails only for this one
+	lost, needed bool   // a bucket is lost; or it will be when a removed server stops
 }
 
 type server struct {
@@ -41,14 +49,16 @@ type server struct {
 	data, member, prepared bool
 	connected              bool // removed, but not restarted since
 	down, approved         bool
+	adjust                 func(pod, claim *object)
 }
 
 func (s *server) running() bool { return s.image != "" && s.image != "broken" && !s.down }
 
 func newFake(t *testing.T, servers int) *fake {
-	f := &fake{T: t, uid: "first", installed: "run 1", image: "v1", replicas: servers, servers: map[int]*server{}}
+	f := &fake{T: t, uid: "first", installed: "run 1", image: "v1", replicas: servers, servers: map[int]*server{},
+		size: "10Gi", wantedSize: "10Gi", password: "v1", task: func(*object) {}}
 	f.dir = setup.Deployment{Kubernetes: setup.Kubernetes{Namespace: "kv", Image: "v1", Servers: 3},
-		Dir: t.TempDir(), Name: "c", DataDir: "/data", IDs: []byte("run 1\nrun 2\n")}
+		Dir: t.TempDir(), Name: "c", DataDir: "/data", IDs: []byte("run 1\nrun 2\n"), UserSecrets: []string{"c-user-web"}}
 	for i := range servers {
 		f.servers[i] = &server{image: "v1", data: true, member: true}
 	}
@@ -57,6 +67,7 @@ func newFake(t *testing.T, servers int) *fake {
 
 func (f *fake) apply(o Options) error {
 	o.Timeout, f.acts, f.calls = time.Minute, nil, 0
+	f.out.Reset()
 	return Apply(f.Context(), &f.dir, o, f.kubectl, &f.out)
 }
 
@@ -108,8 +119,17 @@ func (f *fake) reconcile() {
 const kustomization = `
 kind: StatefulSet
 metadata: {name: c, namespace: kv, labels: {app.kubernetes.io/managed-by: cleat-init}}
-spec: {replicas: %d, template: {spec: {containers: [{name: cleat, image: %s}]}}}
+spec:
+  replicas: %d
+  template: {spec: {containers: [{name: cleat, image: %s}]}}
+  volumeClaimTemplates: [{metadata: {name: data}, spec: {resources: {requests: {storage: %s}}}}]
+---
+kind: Secret
+metadata: {name: c-user-web, labels: {app.kubernetes.io/managed-by: cleat-init}}
+data: {user: d2Vi, password: %s}
 `
+
+func encode(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
 
 func (f *fake) kubectl(_ context.Context, stdin []byte, args ...string) ([]byte, error) {
 	if f.calls++; f.dieAt > 0 && f.calls >= f.dieAt {
@@ -120,7 +140,7 @@ func (f *fake) kubectl(_ context.Context, stdin []byte, args ...string) ([]byte,
 	line := strings.Join(words, " ")
 	switch is := func(prefix string) bool { return strings.HasPrefix(line, prefix) }; {
 	case is("kustomize"):
-		return fmt.Appendf(nil, kustomization, f.dir.Servers, f.dir.Image), nil
+		return fmt.Appendf(nil, kustomization, f.dir.Servers, f.dir.Image, f.wantedSize, encode(f.dir.Image)), nil
 	case is("config view"):
 		return []byte("https://api test"), nil
 	case !slices.Contains(args, "--context=test"):
@@ -132,7 +152,16 @@ func (f *fake) kubectl(_ context.Context, stdin []byte, args ...string) ([]byte,
 	case is("get statefulsets,"):
 		return json.Marshal(manifest{"items": f.objects()})
 	case is("get pod c-task"):
-		return []byte(`{"status": {"containerStatuses": [{"name": "cleat", "state": {"terminated": {}}}]}}`), nil
+		var pod object
+		pod.Metadata.Name, pod.Status.ContainerStatuses = words[2], []containerStatus{{Name: containerName, State: containerState{Terminated: &termination{}}}}
+		f.task(&pod)
+		return json.Marshal(pod)
+	case is("get nodes"):
+		return f.nodes()
+	case line == "get secrets":
+		return json.Marshal(manifest{"items": f.secrets()})
+	case slices.Contains(args, "--dry-run=server") && f.size != "" && bytesOf(f.size) != bytesOf(f.wantedSize):
+		return nil, &exitError{1, "The StatefulSet is invalid"}
 	case is("create"), is("logs"), is("delete pod c-task"), line == "delete pod", is("get secrets"), slices.Contains(args, "--dry-run=server"):
 	case is("apply"):
 		return nil, f.update(stdin)
@@ -166,6 +195,11 @@ func (f *fake) update(list []byte) error {
 	var sent struct{ Items []manifest }
 	err := json.Unmarshal(list, &sent)
 	for _, m := range sent.Items {
+		if m["kind"] == "Secret" {
+			f.publish(decode(field[string](m, "data", "password")))
+			continue
+		}
+		f.size = cmp.Or(f.size, f.wantedSize)
 		f.image = field[string](containerOf(m), "image")
 		f.setReplicas(int(field[float64](m, "spec", "replicas")))
 		if field[string](m, "spec", "updateStrategy", "type") != "OnDelete" {
@@ -174,6 +208,46 @@ func (f *fake) update(list []byte) error {
 	}
 	return err
 }
+
+func (f *fake) publish(password string) {
+	accepting := f.count(func(s *server) bool { return s.image == password && s.running() && time.Now().After(s.readyAt) })
+	if password != f.password && 2*accepting <= f.replicas {
+		f.Errorf("only %d of %d servers accept the published password", accepting, f.replicas)
+	}
+	f.password = password
+}
+
+// secrets returns the user's Secret, and the servers' files of each image. Only the user web differs among those.
+func (f *fake) secrets() []manifest {
+	secret := func(name, key, value string) manifest {
+		return manifest{"metadata": manifest{"name": name}, "data": manifest{key: encode(value)}}
+	}
+	all := []manifest{secret("c-user-web", "password", f.password), secret("c-server-unused", "hashes.conf", "HASH_app: earlier")}
+	for _, image := range []string{"v1", "v2"} {
+		all = append(all, secret("c-server-"+image, "hashes.conf", "HASH_app: same\nHASH_web: "+image))
+	}
+	return all
+}
+
+func (f *fake) nodes() ([]byte, error) {
+	if f.zones == nil {
+		return nil, &exitError{1, "Error from server (Forbidden)"}
+	}
+	var all []manifest
+	for node, zone := range f.zones {
+		all = append(all, manifest{"metadata": manifest{"name": node, "labels": manifest{zoneLabel: zone}}})
+	}
+	return json.Marshal(manifest{"items": all})
+}
+
+// patch sets fields of an object, which are given as JSON.
+func (f *fake) patch(o *object, format string, args ...any) {
+	if err := json.Unmarshal(fmt.Appendf(nil, format, args...), o); err != nil {
+		f.Fatal(err)
+	}
+}
+
+const claimSpec = `"spec": {"resources": {"requests": {"storage": %q}}}`
 
 func (f *fake) checkNoRollout() {
 	if f.count(func(s *server) bool { return s.image != "" && s.image != f.image }) > 0 {
@@ -197,16 +271,25 @@ func (f *fake) objects() []object {
 	set := object{Kind: "StatefulSet"}
 	set.Metadata.Name, set.Metadata.Labels = "c", map[string]string{managerLabel: manager}
 	set.Spec.Replicas, set.Status.UpdateRevision = f.replicas, f.image
-	all := []object{set}
+	f.patch(&set, `{"spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}, `+claimSpec+`}]}}`, f.size)
+	var all []object
+	if f.size != "" {
+		all = append(all, set)
+	}
 	for i, s := range f.servers {
 		claim, pod := object{Kind: "PersistentVolumeClaim"}, object{Kind: "Pod"}
 		claim.Metadata.Name, pod.Metadata.Name, pod.Metadata.UID = fmt.Sprint("data-c-", i), fmt.Sprint("c-", i), s.readyAt.String()
 		pod.Metadata.Labels = map[string]string{"controller-revision-hash": s.image}
 		if s.running() {
-			pod.Status.ContainerStatuses = []containerStatus{{containerName, containerState{Running: &struct{}{}}}}
+			pod.Status.ContainerStatuses = []containerStatus{{Name: containerName, State: containerState{Running: &struct{}{}}}}
 		}
 		if s.member && time.Now().After(s.readyAt) && f.quorumWithout(nil) {
 			pod.Status.Conditions = []condition{{Type: "Ready", Status: "True"}}
+		}
+		f.patch(&claim, "{"+claimSpec+"}", "10Gi")
+		f.patch(&pod, `{"spec": {"nodeName": "n%d", "volumes": [{"projected": {"sources": [{"secret": {"name": "c-server-%s"}}]}}]}}`, i, s.image)
+		if s.adjust != nil {
+			s.adjust(&pod, &claim)
 		}
 		all = append(all, claim)
 		if s.image != "" {
@@ -235,7 +318,7 @@ func (f *fake) exec(pod string, words []string, forGood bool) ([]byte, error) {
 		f.acts = append(f.acts, "remove "+words[2])
 	case words[1] == "ok-to-stop":
 		s := f.servers[number(words[2])]
-		if f.vetoed || !f.quorumWithout(s) {
+		if f.vetoed || f.vetoedPod == words[2] || !f.quorumWithout(s) {
 			return nil, &exitError{cli.ExitConflict, "UNSAFE"}
 		}
 		s.approved = forGood && s.connected

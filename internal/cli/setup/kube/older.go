@@ -7,7 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// This file has the fallbacks for the image of version 0.6.
+// This file has the fallbacks for the images of versions 0.6 and 0.7. The texts that it matches are those of releases, so
+// they cannot change.
 
 func lacksTargetCheck(err error) bool {
 	return exitedWith(err, cli.ExitUsage) && strings.Contains(err.Error(), "unknown flag: --check-target")
@@ -27,4 +28,15 @@ func (a *applier) inspectVolume(ctx context.Context, i int) (string, error) {
 		return VolumeEmpty, nil
 	}
 	return "", err
+}
+
+// previewWithoutFlag runs a recovery that has not been accepted, which fails after its report. It drops the advice at the
+// end, which is meant for an operator on a host.
+func (a *applier) previewWithoutFlag(ctx context.Context, recovery task) (string, error) {
+	out, err := a.runTask(ctx, recovery)
+	if !exitedWith(err, cli.ExitConflict) {
+		return out, err
+	}
+	report, _, _ := strings.Cut(out, "\ncleat: error: nothing was changed\n")
+	return report, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/setup"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 )
@@ -33,7 +34,10 @@ func (t target) same(other target) bool {
 	return t.Server == other.Server
 }
 
-func forbidden(err error) bool { return err != nil && strings.Contains(err.Error(), "(Forbidden)") }
+// forbidden reports whether the API server refused a request with that reason. kubectl has no exit code for it.
+func forbidden(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "Error from server (Forbidden)")
+}
 
 // checkTarget refuses another Kubernetes cluster than the recorded one. It also fixes the context for this run, because
 // another terminal may switch the current one.
@@ -108,7 +112,7 @@ func (a *applier) prepare(ctx context.Context) error {
 		return err
 	}
 	if err := a.send(ctx, a.want.all, "apply", "--dry-run=server"); err != nil {
-		return err
+		return cli.WithHints(err, a.resizeHints()...)
 	}
 	// What remains are the files with a hash in their name, and the operator's additions, such as a service account.
 	return a.send(ctx, a.want.without(func(m manifest) bool {
@@ -119,9 +123,12 @@ func (a *applier) prepare(ctx context.Context) error {
 // tryServer checks the image and the configuration in a pod of their own, so that a mistake stops no server.
 func (a *applier) tryServer(ctx context.Context) error {
 	_, err := a.runTask(ctx, trial(a.want.servers, "-t"))
-	if forbidden(err) { // For example, by a quota. A mistake then stops one server.
+	switch {
+	case forbidden(err): // For example, by a quota. A mistake then stops one server.
 		a.say("Warning: cannot try the configuration in a pod: %v", err)
-	} else if err != nil {
+	case lacksResources(err):
+		return fmt.Errorf("no server was changed, because the pod that tries the new files cannot run: %w", err)
+	case err != nil:
 		return fmt.Errorf("no server was changed, because the image or configuration does not work: %w", err)
 	}
 	return nil
@@ -143,7 +150,11 @@ func (a *applier) tryBackup(ctx context.Context) error {
 	}
 	changed := !reflect.DeepEqual(containerOf(live)["envFrom"], containerOf(a.want.backup)["envFrom"])
 	if changed && !forbidden(failure) && !a.IgnoreBackup {
-		return fmt.Errorf("no server was changed, because the new backup target does not work: %w; to continue anyway, add --ignore-backup", failure)
+		verdict := "does not work"
+		if lacksResources(failure) {
+			verdict = "cannot be checked"
+		}
+		return fmt.Errorf("no server was changed, because the new backup target %s: %w; to continue anyway, add --ignore-backup", verdict, failure)
 	}
 	a.say("Warning: the check of the backup target failed: %v", failure)
 	return nil

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"strings"
 	"time"
 
@@ -56,9 +55,6 @@ func (a *applier) stopServers(ctx context.Context) error {
 	})
 }
 
-// previewAdvice matches the end of a preview, which is meant for an operator on a host.
-var previewAdvice = regexp.MustCompile(`\ncleat: error: nothing was changed\n.*\n.*$`)
-
 // recoverVolume previews every volume that has data. It recovers only if the survivor's is the only one, because
 // servers on the others could continue the old cluster.
 func (a *applier) recoverVolume(ctx context.Context, s state, survivor int) error {
@@ -81,12 +77,7 @@ func (a *applier) recoverVolume(ctx context.Context, s state, survivor int) erro
 			others = append(others, a.claim(i))
 		}
 		if !a.AcceptLoss {
-			out, err := a.runTask(ctx, task{workload: a.want.servers, data: a.claim(i), args: command})
-			if !exitedWith(err, cli.ExitConflict) {
-				a.say("Warning: cannot preview the volume of %s: %v", a.pod(i), err)
-				continue
-			}
-			a.say("%s", previewAdvice.ReplaceAllString(out, ""))
+			a.preview(ctx, i, task{workload: a.want.servers, data: a.claim(i), args: command})
 		}
 	}
 	if len(others) > 0 {
@@ -108,6 +99,19 @@ func (a *applier) recoverVolume(ctx context.Context, s state, survivor int) erro
 	}
 	a.say("%s", out)
 	return nil
+}
+
+// preview prints what a recovery from the volume of pod i would keep.
+func (a *applier) preview(ctx context.Context, i int, recovery task) {
+	out, err := a.runTask(ctx, recovery.with("--preview"))
+	if exitedWith(err, cli.ExitUsage) {
+		out, err = a.previewWithoutFlag(ctx, recovery)
+	}
+	if err != nil {
+		a.say("Warning: cannot preview the volume of %s: %v", a.pod(i), err)
+		return
+	}
+	a.say("%s", out)
 }
 
 // createSavedClaim creates a claim of the same class and size as a server's. Each attempt gets its own, because the

@@ -18,30 +18,32 @@ func (a *applier) updateServers(ctx context.Context) error {
 		return err
 	}
 	if err := inOrder(ctx, a.restartAll, a.bootstrap, a.roll, a.scaleDown, a.checkDescent); err != nil {
-		a.unpause(context.WithoutCancel(ctx))
+		a.abandon(context.WithoutCancel(ctx))
 		return err
 	}
 	return a.send(ctx, a.want.all, "apply")
 }
 
-// applyPaused applies a StatefulSet that stops no pod. The backup follows later, because it may need a new password.
+// applyPaused applies a StatefulSet that stops no pod. The backup and the users' Secrets follow later, because they may
+// have new passwords.
 func (a *applier) applyPaused(ctx context.Context) error {
 	set, spec := maps.Clone(a.want.servers), maps.Clone(field[manifest](a.want.servers, "spec"))
 	spec["replicas"] = a.replicas
 	spec["updateStrategy"] = manifest{"type": "OnDelete", "rollingUpdate": nil}
 	set["spec"] = spec
-	others := a.want.without(func(m manifest) bool { return m["kind"] == "StatefulSet" || m["kind"] == "Deployment" })
+	others := a.want.without(func(m manifest) bool { return m["kind"] == "StatefulSet" || m["kind"] == "Deployment" || a.isLogin(m) })
 	return a.send(ctx, append(others, set), "apply")
 }
 
-// unpause hands rollouts back to the controller after a failure, unless that would start one.
-func (a *applier) unpause(ctx context.Context) {
+// abandon follows a failure. It hands rollouts back to the controller, unless that would start one, and says what is left.
+func (a *applier) abandon(ctx context.Context) {
 	s, err := a.observe(ctx)
 	settled := err == nil && s.set.Status.ObservedGeneration == s.set.Metadata.Generation &&
 		!slices.ContainsFunc(ordinals(s.pods), s.oldRevision)
 	if !settled || a.do(ctx, "patch", "statefulset", a.Name, `--patch={"spec":{"updateStrategy":{"type":"RollingUpdate"}}}`) != nil {
 		a.say("The rollout is paused until you apply again. Some pods may still have the previous users and certificates.")
 	}
+	a.reportLogins(ctx, s)
 }
 
 func (s state) oldRevision(i int) bool {
@@ -87,9 +89,15 @@ func (a *applier) roll(ctx context.Context) error {
 	for {
 		var next string
 		err := a.awaitState(ctx, func(s state) (err error) {
+			if err := a.publishLogins(ctx, s); err != nil {
+				return err
+			}
 			next, err = a.nextRestart(ctx, s)
 			return err
 		})
+		if lacksResources(err) {
+			return cli.WithHints(err, "give the pod what it lacks, or correct the change that caused this, and apply again")
+		}
 		if err != nil {
 			return &cli.Error{Code: cli.ExitGeneral, Err: err, Hints: []string{
 				"if a restarted pod fails because of this change, correct the change and apply again",

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -24,8 +23,12 @@ type object struct {
 	}
 	Data map[string]string
 	Spec struct {
-		Replicas int
-		NodeName string
+		Replicas             int
+		VolumeClaimTemplates []object
+		NodeName             string
+		Containers           []container
+		Volumes              []volume
+		Resources            resources
 	}
 	Status struct {
 		ObservedGeneration                           int64
@@ -33,61 +36,61 @@ type object struct {
 		Replicas, UpdatedReplicas, AvailableReplicas int
 		Conditions                                   []condition
 		ContainerStatuses                            []containerStatus
+		Reason, Message                              string // of a pod that has failed, such as an evicted one
+		Capacity                                     map[string]string
 	}
 }
 
 type condition struct{ Type, Status, Message string }
 
+type resources struct{ Requests, Limits map[string]string }
+
+type container struct {
+	Name      string
+	Resources resources
+}
+
+type volume struct {
+	Projected struct {
+		Sources []struct{ Secret struct{ Name string } }
+	}
+}
+
 type containerStatus struct {
-	Name  string
-	State containerState
+	Name             string
+	State, LastState containerState
 }
 
 type containerState struct {
 	Running    *struct{}
 	Waiting    *struct{ Reason, Message string }
-	Terminated *struct{ ExitCode int }
+	Terminated *termination
+}
+
+type termination struct {
+	ExitCode int
+	Reason   string
 }
 
 func (o object) exists() bool   { return o.Metadata.Name != "" }
 func (o object) deleting() bool { return o.Metadata.DeletionTimestamp != "" }
 
-// container returns the state of cleat's container in a pod.
-func (o object) container() containerState {
+// containerStatus returns the status of cleat's container in a pod.
+func (o object) containerStatus() containerStatus {
 	for _, c := range o.Status.ContainerStatuses {
 		if c.Name == containerName {
-			return c.State
+			return c
 		}
 	}
-	return containerState{}
+	return containerStatus{}
 }
+
+func (o object) container() containerState { return o.containerStatus().State }
 
 func (o object) running() bool { return !o.deleting() && o.container().Running != nil }
 
 func (o object) ready() bool {
 	return o.running() && slices.ContainsFunc(o.Status.Conditions, func(c condition) bool { return c.Type == "Ready" && c.Status == "True" })
-}
-
-// describe says why a pod is not ready.
-func (o object) describe() string {
-	switch c := o.container(); {
-	case !o.exists():
-		return "does not exist"
-	case o.deleting():
-		return "is stopping"
-	case c.Running != nil:
-		return "is running, but not ready"
-	case c.Terminated != nil:
-		return fmt.Sprintf("has exited with code %d", c.Terminated.ExitCode)
-	case c.Waiting != nil:
-		return strings.TrimSpace("is waiting: " + c.Waiting.Reason + " " + c.Waiting.Message)
-	}
-	for _, c := range o.Status.Conditions {
-		if c.Message != "" {
-			return "is pending: " + c.Message
-		}
-	}
-	return "is pending"
 }
 
 // state is the StatefulSet with its pods and claims, by ordinal.
@@ -151,14 +154,6 @@ func (a *applier) awaitState(ctx context.Context, check func(state) error) error
 		}
 		return check(s)
 	})
-}
-
-func (a *applier) podError(s state, i int) error {
-	advice := a.suggest("logs", a.pod(i))
-	if !s.pods[i].exists() {
-		advice = a.suggest("describe", "statefulset", a.Name)
-	}
-	return fmt.Errorf("pod %s %s; see: %s", a.pod(i), s.pods[i].describe(), advice)
 }
 
 // admin runs "cleat cluster" in the first pod that is ready. Each pod has the password that its own server expects, so

@@ -21,7 +21,12 @@ const savedDir = "/saved"
 
 // trial returns the workload's own command with another flag.
 func trial(workload manifest, flag string) task {
-	return task{workload: workload, args: append(slices.Clone(field[[]any](containerOf(workload), "args")), flag)}
+	return task{workload: workload, args: field[[]any](containerOf(workload), "args")}.with(flag)
+}
+
+func (t task) with(flags ...any) task {
+	t.args = slices.Concat(t.args, flags)
+	return t
 }
 
 func (t task) manifest(name string) manifest {
@@ -74,26 +79,28 @@ func (a *applier) runTask(ctx context.Context, t task) (string, error) {
 			a.say("Warning: cannot delete pod %s: %v", name, err)
 		}
 	}()
-	var code int
+	var pod object
 	err := a.await(ctx, func() error {
-		var pod object
+		pod = object{}
 		if err := a.get(ctx, &pod, "pod", name); err != nil {
 			return err
 		}
 		switch c := pod.container(); {
 		case c.Terminated != nil:
-			code = c.Terminated.ExitCode
 			return nil
 		case c.Running != nil:
 			return fmt.Errorf("pod %s has not finished; --timeout sets the limit", name)
 		}
-		return fmt.Errorf("pod %s %s", name, pod.describe())
+		return pod.failure(name, "")
 	})
 	if err != nil {
 		return "", err
 	}
+	if pod.outOfMemory() {
+		return "", pod.failure(name, "")
+	}
 	out, err := a.output(ctx, "logs", name, "--container="+containerName)
-	if code != 0 {
+	if code := pod.container().Terminated.ExitCode; code != 0 {
 		return out, &exitError{code, fmt.Sprintf("%s (exit code %d)", out, code)}
 	}
 	return out, err
