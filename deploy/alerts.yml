@@ -1,4 +1,5 @@
 # Prometheus alerting rules for cleat. They expect the scrape job to be named "cleat"; see docs/alerts.md.
+# The targets' labels namespace and cleat_cluster tell clusters apart, so every aggregation keeps them. Both may be absent.
 groups:
   - name: cleat
     rules:
@@ -11,7 +12,9 @@ groups:
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatserverdown
       # Service discovery drops the target of a pod that does not run, so "up" has no 0 for it.
       - alert: CleatServerMissing
-        expr: max(gnatsd_varz_jetstream_meta_cluster_size{job="cleat"}) > count(up{job="cleat"})
+        expr: >-
+          max by (namespace, cleat_cluster) (gnatsd_varz_jetstream_meta_cluster_size{job="cleat"})
+          > count by (namespace, cleat_cluster) (up{job="cleat"})
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -19,16 +22,22 @@ groups:
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatservermissing
       - alert: CleatQuorumLost
         expr: >-
-          avg(up{job="cleat"}) <= 0.5
-          or (sum(up{job="cleat"}) <= max(gnatsd_varz_jetstream_meta_cluster_size{job="cleat"}) / 2
-          and min(gnatsd_healthz_status{job="cleat"}) == 1)
+          avg by (namespace, cleat_cluster) (up{job="cleat"}) <= 0.5
+          or (sum by (namespace, cleat_cluster) (up{job="cleat"})
+          <= max by (namespace, cleat_cluster) (gnatsd_varz_jetstream_meta_cluster_size{job="cleat"}) / 2
+          and min by (namespace, cleat_cluster) (gnatsd_healthz_status{job="cleat"}) == 1)
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: Half or more of the cleat servers are unreachable
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatquorumlost
+      # While other clusters have targets, only the past shows that one is missing. Targets that got new labels are not.
       - alert: CleatNoTargets
-        expr: absent(up{job="cleat"})
+        expr: >-
+          absent(up{job="cleat"})
+          or (group by (namespace, cleat_cluster) (last_over_time(up{job="cleat"}[6h]) unless on (namespace, instance) up{job="cleat"})
+          unless on (namespace, cleat_cluster) up{job="cleat"}
+          and on () up{job="cleat"})
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -69,7 +78,7 @@ groups:
           summary: "{{ $labels.instance }} reports a bucket or stream without a reachable replica"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatbucketlost
       - alert: CleatNoLeader
-        expr: sum by (op) (rate(kv_ops_total{result=~"unavailable|unknown"}[1m])) > 0
+        expr: sum by (namespace, cleat_cluster, op) (rate(kv_ops_total{result=~"unavailable|unknown"}[1m])) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -104,14 +113,16 @@ groups:
           summary: "{{ $labels.instance }} rejected its new configuration"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatreloadrejected
       - alert: CleatUsersDiffer
-        expr: min by (job, cluster_name, version) (cleat_config_users_digest) != max by (job, cluster_name, version) (cleat_config_users_digest)
+        expr: >-
+          min by (namespace, cleat_cluster, job, cluster_name, version) (cleat_config_users_digest)
+          != max by (namespace, cleat_cluster, job, cluster_name, version) (cleat_config_users_digest)
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The servers of cluster {{ $labels.cluster_name }} have different users"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatusersdiffer
       - alert: CleatSlowWrites
-        expr: histogram_quantile(0.99, sum by (le) (rate(kv_op_seconds_bucket{op="put"}[5m]))) > 0.25
+        expr: histogram_quantile(0.99, sum by (namespace, cleat_cluster, le) (rate(kv_op_seconds_bucket{op="put"}[5m]))) > 0.25
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -125,14 +136,16 @@ groups:
           summary: "An fsync on {{ $labels.instance }} takes more than 50 ms on average"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatslowdisk
       - alert: CleatReplicaBehind
-        expr: max by (group) (raft_group_applied_index) - on (group) group_right () raft_group_applied_index > 10000
+        expr: >-
+          max by (namespace, cleat_cluster, group) (raft_group_applied_index)
+          - on (namespace, cleat_cluster, group) group_right () raft_group_applied_index > 10000
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The replica of {{ $labels.group }} on {{ $labels.instance }} is more than 10,000 log entries behind"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatreplicabehind
       - alert: CleatMirrorStopped
-        expr: max by (cluster, domain, account, stream_name) (jetstream_stream_copies_stopped) > 0
+        expr: max by (namespace, cleat_cluster, cluster, domain, account, stream_name) (jetstream_stream_copies_stopped) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -153,14 +166,16 @@ groups:
           summary: "The TLS certificate {{ $labels.file }} of {{ $labels.instance }} expires within 14 days, or has expired"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatcertificateexpiring
       - alert: CleatRetentionShortened
-        expr: max without (instance, server_id) (kv_bucket_retention_shortened) == 1
+        expr: max without (instance, pod, server_id) (kv_bucket_retention_shortened) == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The size bound shortens the retention window of bucket {{ $labels.bucket }} in account {{ $labels.account }}"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatretentionshortened
       - alert: CleatBackupStale
-        expr: min by (target) (cleat_backup_age_seconds) > 300 or max(up{job="cleat-backup"}) == 0
+        expr: >-
+          min by (namespace, cleat_cluster, target) (cleat_backup_age_seconds) > 300
+          or max by (namespace, cleat_cluster) (up{job="cleat-backup"}) == 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -168,7 +183,7 @@ groups:
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatbackupstale
 
       - alert: CleatBackupOverdue
-        expr: time() - max by (target) (cleat_backup_last_complete_timestamp_seconds) > 26 * 3600
+        expr: time() - max by (namespace, cleat_cluster, target) (cleat_backup_last_complete_timestamp_seconds) > 26 * 3600
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -272,3 +272,23 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="CleatRetentionShortened",bucket="busy"}', value: 1 }
+  - name: two clusters, of which one loses all its targets
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",namespace="prod",instance="a"}', values: '1x4 stale' }
+      - { series: 'up{job="cleat",namespace="staging",instance="a"}', values: '1x40' }
+    promql_expr_test:
+      - expr: group by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatNoTargets",namespace="prod"}', value: 1 }
+  - name: two clusters, of which one gets its label
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",instance="a"}', values: '1x4 stale' }
+      - { series: 'up{job="cleat",instance="a",cleat_cluster="prod"}', values: '_x5 1x35' }
+      - { series: 'up{job="cleat",instance="b",cleat_cluster="staging"}', values: '1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []

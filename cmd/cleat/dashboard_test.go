@@ -18,6 +18,9 @@ var (
 	promisedLabels = regexp.MustCompile(`\bby \(([a-z_, ]+)\)|\bgroup_right \(([a-z_, ]*)\)`)
 )
 
+// targetLabels come from Prometheus's configuration.
+var targetLabels = []string{"", "job", "namespace", "cleat_cluster"}
+
 // Every metric that the dashboard and the alerts ask for is there.
 func TestDashboardMetrics(t *testing.T) {
 	configured := func(text string) string {
@@ -47,7 +50,7 @@ func TestDashboardMetrics(t *testing.T) {
 		t.Fatalf("%d alerts and %d queries found", len(exprs), len(dashboard))
 	}
 	for _, expr := range slices.Concat(exprs, dashboard) {
-		names := promisedMetric.FindAllString(expr, -1)
+		names := slices.DeleteFunc(promisedMetric.FindAllString(expr, -1), func(name string) bool { return slices.Contains(targetLabels, name) })
 		if len(names) == 0 {
 			t.Errorf("%s: no metric", expr)
 		}
@@ -59,7 +62,7 @@ func TestDashboardMetrics(t *testing.T) {
 			}
 			for _, by := range promisedLabels.FindAllStringSubmatch(expr, -1) {
 				for label := range strings.SplitSeq(by[1]+by[2], ",") {
-					if label = strings.TrimSpace(label); label != "" && label != "job" && !strings.Contains(line, label+`="`) {
+					if label = strings.TrimSpace(label); !slices.Contains(targetLabels, label) && !strings.Contains(line, label+`="`) {
 						t.Errorf("%s: %s has no label %s: %s", expr, name, label, line)
 					}
 				}
@@ -74,7 +77,7 @@ func alertExprs(t *testing.T, file string) (exprs []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for line := range strings.Lines(strings.ReplaceAll(string(b), ">-\n", "")) {
+	for line := range strings.Lines(strings.NewReplacer(">-\n          ", "", "\n          ", " ").Replace(string(b))) {
 		// Prometheus exports up, and cleat backup exports its own metrics; see backup.txtar. Certificate metrics need TLS.
 		if _, expr, ok := strings.Cut(line, " expr: "); ok && !strings.Contains(expr, "up{") && !strings.Contains(expr, "cleat_backup_") &&
 			!strings.Contains(expr, "cleat_tls_") {
@@ -107,6 +110,10 @@ func dashboardExprs(t *testing.T, file string) (exprs []string) {
 			t.Errorf("panel %q shows nothing", p.Title)
 		}
 		for _, target := range p.Targets {
+			if strings.Count(target.Expr, "{") != strings.Count(target.Expr, `{namespace=~"$namespace",cleat_cluster=~"$cleat_cluster"`) ||
+				!strings.Contains(target.Expr, "{") {
+				t.Errorf("panel %q ignores the selected cluster: %s", p.Title, target.Expr)
+			}
 			exprs = append(exprs, target.Expr)
 		}
 	}

@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/cleatkv/cleat/deploy"
 )
 
 const (
@@ -165,18 +163,4 @@ func (g *generator) userSecrets() (files []string) {
 		}
 	}
 	return files
-}
-
-var nonemptyLine = regexp.MustCompile(`(?m)^.`)
-
-func (g *generator) prometheusManifests() {
-	rules := deploy.Alerts
-	if g.Backup != "" {
-		rules = slices.Concat(rules, g.renderKubernetes("backup-alert.yml"))
-	}
-	indented := nonemptyLine.ReplaceAllString(string(rules), "  $0")
-	g.derive(path.Join(prometheusDir, kustomizationFile), public, g.renderKubernetes("prometheus.yaml"))
-	g.derive(path.Join(prometheusDir, "monitors.yaml"), public, g.renderKubernetes("monitors.yaml"))
-	g.derive(path.Join(prometheusDir, "rules.yaml"), public, g.renderKubernetes("rules.yaml", "{{rules}}\n", indented))
-	g.copy(authorityFile, prometheusDir, public)
 }

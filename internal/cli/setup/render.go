@@ -21,7 +21,8 @@ func (g *generator) render(name string, h Host) []byte {
 	const target = "\n          - \"%s\""
 	var job, env string
 	if g.Backup != "" {
-		job = "\n  - job_name: cleat-backup\n    static_configs:\n      - targets:" + g.eachHost(target, g.BackupPort())
+		job = fmt.Sprintf("\n  - job_name: cleat-backup\n    static_configs:\n      - labels: { cleat_cluster: %q }\n        targets:", g.Name) +
+			g.eachHost(target, g.BackupPort())
 	}
 	for _, variable := range slices.Sorted(maps.Keys(g.BackupEnv)) {
 		env += fmt.Sprintf("\n%s='%s'", variable, g.BackupEnv[variable])
