@@ -2,9 +2,18 @@
 #
 #   kubectl create secret generic cleat-admin --from-literal password=$(openssl rand -hex 16)
 #   helm repo add nats https://nats-io.github.io/k8s/helm/charts/
-#   helm install cleat nats/nats --values helm-values.yaml
+#   helm upgrade --install cleat nats/nats --values helm-values.yaml --set config.merge.kv.min_replicas=3 \
+#     --set container.image.repository=registry.example.com/cleat --set container.image.tag=VERSION
 #
-# It is for those who migrate from nats-server; see docs/kubernetes.md, also before you scale down.
+# An existing release needs the Secret too, and its own values. Clients connect to nats://cleat-nats:4222.
+# This file is for those who migrate from nats-server. It sets up neither TLS nor a backup; docs/kubernetes.md does.
+#
+# Scale down one server at a time, and stop if a command fails:
+#
+#   kubectl exec cleat-nats-0 -- cleat cluster remove cleat-nats-3 --force
+#   kubectl exec cleat-nats-0 -- cleat cluster ok-to-stop cleat-nats-3 --for-good
+#   helm upgrade cleat nats/nats --reuse-values --set config.cluster.replicas=3 --wait
+#   kubectl exec cleat-nats-0 -- cleat cluster check && kubectl delete pvc cleat-nats-js-cleat-nats-3
 #
 # Push the release image to a registry that your cluster can reach, and name it here.
 container:
