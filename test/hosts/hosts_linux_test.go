@@ -126,15 +126,20 @@ func (s *site) upgradeServers(w *writer, hosts ...string) {
 	}
 }
 
-// The workstation is upgraded first, and its checks protect hosts that still run 0.6.
-func TestUpgradeFrom06(t *testing.T) {
+// newSiteOf06 sets up the workstation, the directory and the servers with version 0.6.
+func newSiteOf06(t *testing.T) (*site, *writer) {
 	s := newSite(t)
 	if *previous == "" {
 		t.Fatal("name the binary of version 0.6 with -previous")
 	}
 	s.identical, s.version = true, "0.6.0"
 	s.pack(*previous, s.version)
-	w := s.setUp()
+	return s, s.setUp()
+}
+
+// The workstation is upgraded first, and its checks protect hosts that still run 0.6.
+func TestUpgradeFrom06(t *testing.T) {
+	s, w := newSiteOf06(t)
 	s.run("ws", upgrade)
 	s.installStaleCopy()
 	s.bringWebCertificate()
@@ -146,6 +151,27 @@ func TestUpgradeFrom06(t *testing.T) {
 	s.follow("Users and passwords")
 	s.reboot()
 	w.check()
+}
+
+// A team upgrades only its workstation, and then shares the directory that version 0.6 wrote.
+func TestDirectoryOf06(t *testing.T) {
+	s, w := newSiteOf06(t)
+	s.run("ws", upgrade+"; test ! -e prod/.gitignore")
+
+	// Another team has committed everything already, and follows the guide's advice.
+	s.run("ws", "git init -q tracked; cp -R prod tracked/; git -C tracked add prod")
+	s.prints("cleat init tracked/prod; test ! -e tracked/prod/.gitignore", "git tracks")
+	s.run("ws", `cd tracked; git rm -qrf --cached prod; cleat init prod; git add prod
+		! git ls-files | grep -e key.pem -e passwords/ -e contexts/`)
+
+	s.run("ws", "cleat init prod")
+	s.commitToGit()
+	s.run("ws", "clone/prod/apply.sh")
+	w.check()
+
+	// A unit without User= has no HOME.
+	s.prints(`sudo systemd-run --wait --pipe --same-dir sh -ec 'test -z "$HOME"
+		cleat kv ls --server tls://n1.example.com --tlsca prod/ca.pem --user app --password "$(cat prod/passwords/app)"'`, "ledger")
 }
 
 // The packaged service has run on two hosts, and has a bucket on the first.

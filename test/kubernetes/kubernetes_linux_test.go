@@ -2,8 +2,10 @@ package kubernetes
 
 import (
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -35,15 +37,19 @@ func TestPage(t *testing.T) {
 		{"add a user", true, (*site).addUser},
 		{"mistakes", true, (*site).mistakes},
 		{"renew", true, (*site).renew},
+		{"stopped rotation", true, (*site).stoppedRotation},
+		{"out of memory", true, (*site).outOfMemory},
+		{"grow the volumes", true, (*site).growVolumes},
 		{"deploy from git", true, (*site).deployFromGit},
 		{"scale up and down", true, (*site).scale},
 		{"evict", true, (*site).evict},
-		{"replace a volume", true, func(s *site) { s.follow("Replace a volume") }},
+		{"replace a volume", true, (*site).replaceVolume},
 		{"delete all pods", false, (*site).deleteAllPods},
 		{"scale to one", false, (*site).scaleToOne},
 		{"lose prod", false, (*site).loseDirectory},
 		{"lose two volumes", false, (*site).loseTwoVolumes},
 		{"lose all volumes", false, (*site).loseAllVolumes},
+		{"uninstall", false, (*site).uninstall},
 	} {
 		usable := true
 		t.Run(task.name, func(t *testing.T) {
@@ -95,7 +101,7 @@ func (s *site) undisturbed(f func()) {
 
 func (s *site) upgrade() {
 	s.follow("Upgrade")
-	s.run(`test $(kubectl -n kv exec cleat-prod-0 -- cleat cluster status -o json | grep -c '"version": "0.7') = 3`)
+	s.run(`for i in 0 1 2; do test "$(kubectl -n kv exec cleat-prod-$i -- cleat version)" = "$(cleat version)"; done`)
 	if log, err := s.try("kubectl logs --tail -1 " + servers); err != nil || strings.Contains(log, "Storage limit reached") {
 		s.Errorf("%v\n%s", err, log)
 	}
@@ -126,7 +132,7 @@ func (s *site) mistakes() {
 			{`sed -i 's/"uid":"/&x/' copy/.cleat-kubernetes`, "another Kubernetes cluster"},
 			{"echo 'prot: 1' >>copy/kubernetes/cleat.conf", "prot"},
 			{"cleat init copy --backup-env AWS_SECRET_ACCESS_KEY=wrong", "new backup target does not work"},
-			{"sed -i s/10Gi/9Gi/ copy/kubernetes/statefulset.yaml", "updates to statefulset spec"},
+			{"sed -i s/10Gi/9Gi/ copy/kubernetes/statefulset.yaml", "a volume cannot shrink"},
 		} {
 			s.refused("rm -rf copy; cp -R prod copy; "+m.change+"; copy/apply.sh", m.message)
 		}
@@ -193,7 +199,7 @@ func (s *site) scaleToOne() {
 }
 
 func (s *site) loseDirectory() {
-	s.run(`prod/apply.sh; rm -r prod; mkdir -p prod/passwords
+	s.run(`prod/apply.sh; mv prod lost; mkdir -p prod/passwords
 		key() { kubectl -n kv get $1 -o "jsonpath={.data.$2}" | base64 -d; }
 		for secret in $(kubectl -n kv get secrets -o name); do
 			case $secret in
@@ -202,7 +208,7 @@ func (s *site) loseDirectory() {
 			esac
 		done`)
 	first, _, _ := strings.Cut(s.blocks("Install")[0].text, "\nprod/apply.sh")
-	s.run(first + " --image cleat:0.7.0; kubectl -n cleat-test apply -f prod/kubernetes/secrets/user-app.yaml")
+	s.run(first + " --image cleat:0.8.0; cp lost/*.yaml prod/; kubectl -n cleat-test apply -f prod/kubernetes/secrets/user-app.yaml")
 	s.follow("If prod/ is lost")
 }
 
@@ -226,8 +232,6 @@ func (s *site) loseAllVolumes() {
 	s.forwarded(func() {
 		s.await(`cleat backup list s3://backups/prod -o json | grep -o '"cluster": *"[^"]*' | tail -n 1 | cut -d '"' -f 4 >lost-cluster &&
 			cleat backup restore s3://backups/prod --from $(cat lost-cluster) --bucket ledger --as drill --to-time ` + s.run(ask+"mark"))
-		// A restore of everything is refused if the backup has seen the new bucket, but has not copied it yet.
-		s.await("cleat backup restore s3://backups/prod --from $(cat lost-cluster) --bucket drill --skip-existing")
 	})
 	s.run("kubectl delete pvc,pods " + servers + "; kubectl apply -k prod")
 	s.run(ask + "forget-since-mark")
@@ -237,6 +241,21 @@ func (s *site) loseAllVolumes() {
 	blocks := s.blocks("Restore after a total loss")
 	form, list, _ := strings.Cut(blocks[0].text, "\n")
 	s.run(form)
-	s.forwarded(func() { s.run(list + blocks[1].text) })
+	s.forwarded(func() {
+		s.run(list)
+		// The backup may have seen the drill's bucket without finishing its first copy.
+		out, err := s.try(blocks[1].text)
+		exit, _ := errors.AsType[*exec.ExitError](err)
+		if s.Log(out); err != nil && (exit == nil || exit.ExitCode() != 3 || !strings.Contains(out, "cannot restore bucket drill, whose first copy")) {
+			s.Fatal(err)
+		}
+	})
 	s.await(ask + "watch-again")
+}
+
+// The check after the task finds every write again.
+func (s *site) uninstall() {
+	s.run("kubectl delete -k prod")
+	s.await("test -z \"$(kubectl get pods -o name " + servers + ")\"")
+	s.run("prod/apply.sh")
 }

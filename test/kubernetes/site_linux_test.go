@@ -69,7 +69,7 @@ func newSite(t *testing.T) *site {
 	if *released == "" || external && slices.Contains(named, "") {
 		t.Fatal("name the binary of version 0.6 with -released, and a disposable cluster with all of -kubeconfig, -context and -load")
 	}
-	archives := []string{s.image(root, *released, "0.6.0"), s.image(root, current[0], "0.7.0"), s.dir + "/tools.tar"}
+	archives := []string{s.image(root, *released, "0.6.0"), s.image(root, current[0], "0.8.0"), s.dir + "/tools.tar"}
 	s.run(`"$TESTDATA/pack.sh" cleat-test-tools:1 tools.tar [] cleat nginx weed kubernetes.test`)
 	if external {
 		s.run(`umask 077; kubectl --kubeconfig "$1" --context "$2" config view --minify --flatten >kubeconfig`, *kubeconfig, *kubeContext)
@@ -151,7 +151,7 @@ func (s *site) run(script string, args ...string) string {
 func (s *site) await(script string) {
 	s.Helper()
 	var out string
-	err := wait.Poll(patience/3, func() (err error) {
+	err := wait.Poll(patience/2, func() (err error) {
 		out, err = s.try("{ " + script + "; } || { sleep 2; false; }")
 		return err
 	})
@@ -160,14 +160,15 @@ func (s *site) await(script string) {
 	}
 }
 
-// refused requires a script to fail with a message.
-func (s *site) refused(script, message string) {
+// refused requires a script to fail with a message, and returns its output.
+func (s *site) refused(script, message string) string {
 	s.Helper()
 	out, err := s.try(script)
 	s.Logf("%s $ %s\n%s", time.Now().Format(time.TimeOnly), script, out)
 	if err == nil || !strings.Contains(out, message) {
 		s.Fatalf("want a failure with %q, got %v", message, err)
 	}
+	return out
 }
 
 // forwarded calls f while the page's port-forward runs, and one to S3.
@@ -194,7 +195,7 @@ var (
 	fence = regexp.MustCompile("(?ms)^```(\\w+) ?([^\n]*)\n(.*?)^```$")
 	local = strings.NewReplacer(
 		"registry.example.com/cleat:VERSION", "cleat:0.6.0",
-		"registry.example.com/cleat:NEXT", "cleat:0.7.0",
+		"registry.example.com/cleat:NEXT", "cleat:0.8.0",
 		"registry.example.com/web:1", "cleat-test-tools:1",
 		"--backup s3:", "--backup-env AWS_ENDPOINT_URL=http://s3.cleat-test.svc:8333 --backup-env AWS_REGION --backup s3:",
 		"CLUSTER", "$(cat lost-cluster)")

@@ -155,8 +155,7 @@ boot() {
 	await kubectl get --raw /readyz
 	start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
 		--service-account-private-key-file key.pem --root-ca-file cert.pem --flex-volume-plugin-dir /var/lib/flex
-	# If the scheduler misses that a claim was bound, it retries after five minutes by default, when apply.sh gives up.
-	start kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --pod-max-in-unschedulable-pods-duration 10s
+	start kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0
 	start kubelet --kubeconfig kubeconfig --config kubelet.yaml --node-ip $NODE --volume-plugin-dir /var/lib/flex
 	start coredns -conf Corefile
 	await kubectl get node node
@@ -168,13 +167,13 @@ boot() {
 # volumes prints a default storage class and its volumes. Like a new ext4 disk, each belongs to root and has a lost+found.
 volumes() {
 	local i
-	echo '{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "kubernetes.io/no-provisioner",
+	echo '{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "kubernetes.io/no-provisioner", "allowVolumeExpansion": true,
 		"metadata": {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}}'
 	for i in $(seq "$VOLUMES"); do
 		mkdir -p "volumes/v$i" && mkdir -m 700 "volumes/v$i/lost+found"
 		cat <<-END
 			{"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v$i"}, "spec": {
-			 "storageClassName": "local", "capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": "$D/volumes/v$i"},
+			 "storageClassName": "local", "capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": "$D/volumes/v$i"},
 			 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}}}}
 		END
 	done
