@@ -29,10 +29,10 @@ func ScriptVersion(script string) int {
 	return 1
 }
 
-// updatesScript reports whether a change only replaces an install.sh with this release's version of it. apply.sh works
-// with the existing one, so a directory stays usable when the workstation is upgraded.
-func (g *generator) updatesScript(c change) bool {
-	if path.Base(c.source) != scriptFile {
+// updatesTemplate reports whether a change only replaces a file with this release's version of it. No other file feeds
+// into these two, and apply.sh works with the existing ones, so a directory stays usable when the workstation is upgraded.
+func (g *generator) updatesTemplate(c change) bool {
+	if name := path.Base(c.source); name != scriptFile && name != serverFile {
 		return false
 	}
 	_, exists := g.readStored(c.source)

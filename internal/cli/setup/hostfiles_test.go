@@ -43,19 +43,21 @@ func TestHostFilesAreReadByStructure(t *testing.T) {
 	}
 }
 
-func TestScriptOfAnEarlierReleaseIsNotOutOfDate(t *testing.T) {
-	f, name := newFixture(t), hosts[0]+"/"+scriptFile
-	current := f.read(name)
-	earlier := scriptVersionLine.ReplaceAllString(current, "")
-	f.edit(stateFile, digest([]byte(current)), digest([]byte(earlier)))
-	for _, script := range []string{earlier, earlier + "# An edit.\n"} {
-		f.write(name, script)
-		if err := Check(f.dir, time.Now()); err != nil {
-			t.Error(err)
+func TestFilesOfAnEarlierReleaseAreNotOutOfDate(t *testing.T) {
+	f := newFixture(t)
+	for _, name := range []string{hosts[0] + "/" + scriptFile, hosts[0] + "/" + serverFile} {
+		current := f.read(name)
+		earlier := current + "# An earlier release.\n"
+		f.edit(stateFile, digest([]byte(current)), digest([]byte(earlier)))
+		f.remove(name)
+		if err := Check(f.dir, time.Now()); err == nil {
+			t.Errorf("the missing %s passes", name)
 		}
-	}
-	f.remove(name)
-	if err := Check(f.dir, time.Now()); err == nil {
-		t.Error("a missing script passes")
+		for _, text := range []string{earlier, earlier + "# An edit.\n"} {
+			f.write(name, text)
+			if err := Check(f.dir, time.Now()); err != nil {
+				t.Error(err)
+			}
+		}
 	}
 }

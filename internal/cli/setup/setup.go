@@ -90,7 +90,7 @@ func Check(dir string, now time.Time) error {
 
 func (g *generator) checkCurrent(dir string) error {
 	for _, c := range g.pending {
-		if g.updatesScript(c) {
+		if g.updatesTemplate(c) {
 			continue
 		}
 		manifest := g.Kubernetes != nil && path.Dir(c.name) == kubernetesDir
