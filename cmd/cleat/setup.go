@@ -90,7 +90,7 @@ func newPreflightCommand() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.BoolVar(&c.NewCluster, "new-cluster", false, "require a data directory that can form a new cluster")
-	f.BoolVar(&c.Overwrite, "overwrite", false, "do not check the descent")
+	f.BoolVar(&c.Overwrite, "overwrite", false, "do not check the ancestry")
 	f.StringVar(&c.Cluster, "cluster", "", "the `ID` of the running cluster")
 	f.StringVar(&c.BackupAge, "backup-age", "", "whether the backup target is `new|known` to the cluster")
 	f.BoolVar(&c.Checked, "checked", false, "do not probe the backup target again")

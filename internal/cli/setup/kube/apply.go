@@ -49,7 +49,7 @@ type applier struct {
 func Apply(ctx context.Context, d *setup.Deployment, o Options, kubectl Kubectl, out io.Writer) error {
 	a := &applier{Deployment: d, Options: o, kubectl: kubectl, out: out}
 	return inOrder(ctx,
-		a.render, a.checkTarget, a.checkDescent, a.checkVolumes, a.planReplicas,
+		a.render, a.checkTarget, a.checkAncestry, a.checkVolumes, a.planReplicas,
 		a.prepare, a.tryServer, a.tryBackup, a.recoverSurvivor,
 		a.updateServers, a.updateBackup, a.verify)
 }
@@ -143,7 +143,7 @@ func (a *applier) verify(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := inOrder(ctx, a.checkDescent, a.prune); err != nil {
+	if err := inOrder(ctx, a.checkAncestry, a.prune); err != nil {
 		return err
 	}
 	for _, w := range warnings {

@@ -29,7 +29,7 @@ func (a *applier) publishLogins(ctx context.Context, s state) error {
 	if a.published || 2*accepting <= a.replicas || len(logins) == 0 {
 		return nil
 	}
-	if err := a.checkDescent(ctx); err != nil {
+	if err := a.checkAncestry(ctx); err != nil {
 		return err
 	}
 	err := a.send(ctx, logins, "apply")

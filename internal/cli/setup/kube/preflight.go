@@ -74,9 +74,9 @@ func (a *applier) checkTarget(ctx context.Context) error {
 	return nil
 }
 
-// checkDescent refuses an outdated directory. It runs before each "kubectl apply", because a colleague may have applied
+// checkAncestry refuses an outdated directory. It runs before each "kubectl apply", because a colleague may have applied
 // a newer one in the meantime.
-func (a *applier) checkDescent(ctx context.Context) error {
+func (a *applier) checkAncestry(ctx context.Context) error {
 	var installed object
 	if err := a.get(ctx, &installed, "configmap", a.Name+"-installed"); err != nil {
 		return err

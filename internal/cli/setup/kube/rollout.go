@@ -13,11 +13,11 @@ import (
 // updateServers applies the manifests, but restarts the pods itself. The controller's own rollout does not look at the
 // pods that it has yet to update, so it would stop a second server while one of those is down.
 func (a *applier) updateServers(ctx context.Context) error {
-	err := inOrder(ctx, a.checkDescent, a.applyPaused)
+	err := inOrder(ctx, a.checkAncestry, a.applyPaused)
 	if err != nil {
 		return err
 	}
-	if err := inOrder(ctx, a.restartAll, a.bootstrap, a.roll, a.scaleDown, a.checkDescent); err != nil {
+	if err := inOrder(ctx, a.restartAll, a.bootstrap, a.roll, a.scaleDown, a.checkAncestry); err != nil {
 		a.abandon(context.WithoutCancel(ctx))
 		return err
 	}

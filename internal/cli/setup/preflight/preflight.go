@@ -55,7 +55,7 @@ func (c *Check) Run(ctx context.Context) (Findings, error) {
 
 func (c *Check) run(ctx context.Context) (f Findings, err error) {
 	if !c.Overwrite {
-		if err := setup.CheckDescent(c.Staged, read(c.Etc, "installed"), read(c.Etc, "ca.pem")); err != nil {
+		if err := setup.CheckAncestry(c.Staged, read(c.Etc, "installed"), read(c.Etc, "ca.pem")); err != nil {
 			return f, err
 		}
 	}

@@ -31,7 +31,7 @@ as_root grep -sH '' installed ca.pem server.pem routes.conf backup.env pristine/
 // surveyTimeout leaves time to answer ssh's prompts.
 const surveyTimeout = time.Minute
 
-// survey checks the directory's descent on every host that answers. That includes hosts that are not selected, because
+// survey checks the directory's ancestry on every host that answers. That includes hosts that are not selected, because
 // a replaced host cannot tell that the directory is outdated.
 func (r *Rollout) survey(ctx context.Context, all, selected []setup.Host) (map[setup.Host]installed, error) {
 	found := make(map[setup.Host]installed)
@@ -46,7 +46,7 @@ func (r *Rollout) survey(ctx context.Context, all, selected []setup.Host) (map[s
 		case err != nil, files["used"] != "" && files["installed"]+files["ca.pem"] == "":
 			r.say("warning: cannot check whether %s has later files than this directory", h.Address)
 		default:
-			if err := setup.CheckDescent(filepath.Join(r.Dir, h.Address), files["installed"], files["ca.pem"]); err != nil {
+			if err := setup.CheckAncestry(filepath.Join(r.Dir, h.Address), files["installed"], files["ca.pem"]); err != nil {
 				return nil, fmt.Errorf("%s: %w", h.Address, err)
 			}
 		}

@@ -24,9 +24,9 @@ func Descends(ids []byte, installed string) bool {
 	return false
 }
 
-// CheckDescent returns an error unless a host's directory continues the files on that host. installed is the host's id.
+// CheckAncestry returns an error unless a host's directory continues the files on that host. installed is the host's id.
 // A host without one, as version 0.5 left it, must share one of the authorities in its ca.pem.
-func CheckDescent(dir, installed, authorities string) error {
+func CheckAncestry(dir, installed, authorities string) error {
 	const advice = `Use the current directory. If that is lost, see "If prod/ is lost" in production.md, which uses --overwrite`
 	if installed != "" {
 		ids, err := os.ReadFile(filepath.Join(dir, "ids"))
