@@ -95,7 +95,8 @@ const policy = `
 	cli, deploy, monitor < cli/setup < cmd/cleat;
 	kv, sys/escape < cli/keyfile;
 	cli, cli/keyfile, jetstream/backup < cli/kvclient < cli/adopt;
-	cli/archive, cli/kvclient, sys/child < cli/export < cli/kvdiff < cmd/cleat;
+	cli/archive, cli/kvclient, sys/child, sys/durable < cli/export < cli/kvdiff < cmd/cleat;
+	cli/kvclient < cli/fleet < cmd/cleat;
 	sys/child < cli/adopt;
 	cli/kvclient < cli/backup < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;

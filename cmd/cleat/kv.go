@@ -32,7 +32,7 @@ A bucket maps keys to values. It can also keep a history of each key's earlier v
 		k.getCommand(), k.historyCommand(), k.revertCommand(),
 		k.delCommand(), k.purgeCommand(), k.watchCommand(), k.lsCommand(),
 		newTreeCommand(k), newExportCommand(k), newImportCommand(k), newDiffCommand(k), newTxnCommand(k), newLeaseCommand(k),
-		newRollbackCommand(k), newLogCommand(k),
+		newRollbackCommand(k), newLogCommand(k), newRolloutCommand(k),
 	)
 	k.addMessageFlags(cmd)
 	addLeaseFlags(k, cmd)

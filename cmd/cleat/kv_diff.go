@@ -1,23 +1,21 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"io"
-	"maps"
 	"slices"
 	"strings"
 
-	"github.com/nats-io/nats.go/jetstream"
-	"github.com/rogpeppe/go-internal/diff"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/archive"
 	"github.com/cleatkv/cleat/internal/cli/export"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/cli/kvdiff"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // diffRecord is one key that differs between the two sides of a diff. A side that lacks the key is null.
@@ -42,19 +40,49 @@ func newSide(value []byte, there bool) *sideOf {
 	return &sideOf{len(value), encoding, text}
 }
 
+// fileDiffRecord is one entry that differs between a stored directory and a local one.
+type fileDiffRecord struct {
+	Key        string       `json:"key"`
+	File       string       `json:"file"`
+	Change     string       `json:"change"`
+	Before     *sideOf      `json:"before"`
+	After      *sideOf      `json:"after"`
+	BeforeKind archive.Kind `json:"before_kind"`
+	AfterKind  archive.Kind `json:"after_kind"`
+}
+
+func changeOf(existed, exists bool) string {
+	switch {
+	case !existed:
+		return "create"
+	case !exists:
+		return "delete"
+	}
+	return "update"
+}
+
+type diffOptions struct {
+	file, dir, pattern string
+	other              string // the second bucket
+	exitCode           bool
+	at                 kvclient.Moment
+	input              fileFlags
+}
+
 func newDiffCommand(k *kvCommand) *cobra.Command {
-	var file, pattern string
-	var exitCode bool
-	var at kvclient.Moment
-	var input fileFlags
+	o := &diffOptions{}
 	cmd := &cobra.Command{
 		Use:   "diff <bucket> [other]",
-		Short: "Compare a bucket with another bucket or a file",
+		Short: "Compare a bucket with another bucket or a file, or a key with a file or directory",
 		Long: `Shows the changes that would make a bucket equal to another bucket, or with --file to a file in any format that
-import reads. With --at, the first bucket is read as it was at that moment, and by default compared with its present.`,
+import reads. With --at, the first bucket is read as it was at that moment, and by default compared with its present.
+
+With --format raw or --dir, the second argument is a key, whose value is compared with the file or the directory.`,
 		Example: `  cleat kv diff CONFIG --at '10m ago'
   cleat kv diff STAGING PRODUCTION --key 'app.>'
-  cleat kv diff CONFIG --file config.yaml --exit-code`,
+  cleat kv diff CONFIG --file config.yaml --exit-code
+  cleat kv diff CONFIG nginx.conf --format raw --file nginx.conf
+  cleat kv diff CONFIG rules --dir rules/`,
 		Args: cli.Args("<bucket> [other]"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 1 {
@@ -62,198 +90,197 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			}
 			return k.completeBuckets(cmd, nil, prefix)
 		},
+		PreRunE: o.prepare,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			if at.Given() && len(args) == 1 && file == "" {
-				args = append(args, args[0])
-			}
-			if (len(args) == 2) == (file != "") {
-				return cli.Usagef("compare with either another bucket or a --file")
-			}
-			if flag := input.given(); file == "" && flag != "" {
-				return cli.Usagef("--%s requires --file", flag)
-			}
-			pattern, err := filterBelow(input.Prefix, pattern)
-			if err != nil {
-				return err
-			}
-			entries, erased, err := entriesAt(ctx, r, args[0], pattern, &at)
-			if err != nil {
-				return err
-			}
-			name, before := file, kvclient.Values(entries)
-			var after keyfile.Keys
-			if file != "" {
-				f, err := input.read(ctx, file)
-				if err != nil {
-					return err
-				}
-				if err := f.CheckParents(before); err != nil && !input.Nested {
-					return input.refused(err)
-				}
-				after = f.Keys
-				maps.DeleteFunc(after, func(key string, _ []byte) bool { return !subject.Match(pattern, key) })
-				if input.Nested && after[keyfile.Join(input.Prefix, keyfile.ShapeKey)] != nil {
-					outer, err := input.enclosingShape(ctx, kvclient.ShapeSearch{Client: r.Client, Bucket: args[0], At: &at}, before)
-					if err != nil {
-						return err
-					}
-					if outer != nil {
-						before[outer.Key()] = outer.Value()
-					}
-					before, after = nestedSides(&export.Renderer{Filter: pattern, Prefix: input.Prefix, Format: f.Format, Nested: true}, before, after)
-				}
-			} else {
-				var others map[string]jetstream.KeyValueEntry
-				name = args[1]
-				others, err = r.Entries(ctx, name, pattern, false)
-				after = kvclient.Values(others)
-			}
-			if err != nil {
-				return err
-			}
-			for _, bucket := range slices.Compact(slices.Clone(args)) {
-				r.warnOfHiddenKeys(ctx, bucket, pattern)
-			}
-			for _, key := range erased { // Its old value is unknown, so it must not appear as added.
-				delete(after, key)
-			}
-			n, err := showDiff(r.out, nameAt(args[0], &at), before, name, after)
-			if err == nil && n > 0 && exitCode {
+			n, err := o.compare(ctx, r, args[0])
+			if err == nil && n > 0 && o.exitCode {
 				err = &cli.Error{Code: cli.ExitGeneral}
 			}
 			return err
 		}),
 	}
-	input.add(cmd)
+	o.input.add(cmd)
 	f := cmd.Flags()
-	f.StringVar(&file, "file", "", "compare with a `FILE` of keys, - for standard input")
-	f.StringVar(&pattern, "key", ">", "compare only `KEY`, which may contain wildcards")
-	f.BoolVar(&exitCode, "exit-code", false, "exit with 1 if there is a difference")
-	addAtFlag(cmd, &at)
+	format := f.Lookup("format")
+	format.Value, format.Usage = diffFormat{&o.input.Format}, format.Usage+", or raw for the value of one key"
+	f.StringVar(&o.file, "file", "", "compare with a `FILE` of keys, - for standard input")
+	f.StringVar(&o.dir, "dir", "", "compare a key that put --dir has stored with `DIRECTORY`")
+	f.StringVar(&o.pattern, "key", ">", "compare only `KEY`, which may contain wildcards")
+	f.BoolVar(&o.exitCode, "exit-code", false, "exit with 1 if there is a difference")
+	addAtFlag(cmd, &o.at)
 	return cmd
 }
 
-// nestedSides returns a bucket's keys and those of a nested file, without the differences that an export in the file's
-// format does not show. For example, TOML moves tables to the end, and JSON has one type for all numbers.
-func nestedSides(r *export.Renderer, bucket, file keyfile.Keys) (before, after keyfile.Keys) {
-	exported := func(keys keyfile.Keys) keyfile.Keys {
-		c, err := r.Render(keys)
-		if err != nil || r.Incomplete(keys) != nil {
-			return nil
-		}
-		f, err := keyfile.Read(c.Data, keyfile.Options{Format: r.Format, Prefix: r.Prefix, Nested: true, Flatten: true})
-		if err != nil {
-			return nil
-		}
-		return f.Keys
+// diffFormat is the value of --format.
+type diffFormat struct{ *keyfile.Format }
+
+func (f diffFormat) Set(name string) error {
+	if !strings.EqualFold(name, string(export.Raw)) {
+		return f.Format.Set(name)
 	}
-	a, b, own := exported(bucket), exported(file), keyfile.Join(r.Prefix, keyfile.ShapeKey)
-	covering := bucket.Covering(keyfile.Join(r.Prefix, ">"))
-	// A shape without any quotes may come from an import of this very file by 0.6, so they do not count as drift.
-	if stored := keyfile.SectionOf(covering, bucket[covering], r.Prefix); stored != nil && bytes.Equal(stored, keyfile.WithoutQuotes(stored)) {
-		quoted := b[own]
-		file = maps.Clone(file)
-		file[own] = keyfile.WithoutQuotes(file[own])
-		b = exported(file)
-		if !bytes.Equal(b[own], quoted) {
-			note("warning: the quotes of placeholders are not compared, because " + covering + " records none; import the file again to keep them")
-		}
-	}
-	if a != nil && maps.EqualFunc(a, b, bytes.Equal) {
-		return keyfile.Keys{}, keyfile.Keys{}
-	}
-	before = maps.Clone(bucket)
-	after, err := file.PlaceShape(r.Prefix, bucket.Shapes())
-	if err != nil { // An import would give the section a shape of its own.
-		after = maps.Clone(file)
-		delete(before, covering)
-	}
-	same := func(key string, _ []byte) bool {
-		if keyfile.IsShapeKey(key) {
-			key = own
-		} else if bucket[key] == nil || file[key] == nil {
-			return false
-		}
-		return a[key] != nil && b[key] != nil && bytes.Equal(a[key], b[key])
-	}
-	maps.DeleteFunc(before, same)
-	maps.DeleteFunc(after, same)
-	return before, after
+	*f.Format = export.Raw
+	return nil
 }
 
-// readableSide is newSide for people, who get the outline of a shape.
-func readableSide(key string, value []byte, there bool) *sideOf {
-	if outline := keyfile.Outline(key, value); outline != nil {
-		value = outline
+func (o *diffOptions) prepare(cmd *cobra.Command, args []string) (err error) {
+	if cmd.Flags().Changed("dir") || o.input.Format == export.Raw {
+		return o.prepareOneKey(cmd, args)
 	}
-	return newSide(value, there)
+	if o.at.Given() && len(args) == 1 && o.file == "" {
+		args = append(args, args[0])
+	}
+	if (len(args) == 2) == (o.file != "") {
+		err := cli.Usagef("compare with either another bucket or a --file")
+		if o.file != "" {
+			err.Hints = []string{"to compare one key with the file, add --format raw"}
+		}
+		return err
+	}
+	if flag := o.input.given(); o.file == "" && flag != "" {
+		return cli.Usagef("--%s requires --file", flag)
+	}
+	o.other = args[len(args)-1]
+	o.pattern, err = filterBelow(o.input.Prefix, o.pattern)
+	return err
+}
+
+// prepareOneKey makes the pattern the key to compare with a raw file or a directory.
+func (o *diffOptions) prepareOneKey(cmd *cobra.Command, args []string) error {
+	given := cmd.Flags().Changed
+	if len(args) == 2 {
+		o.pattern = args[1]
+	}
+	var flag string // one that only a file of keys needs
+	o.input.set.VisitAll(func(f *pflag.Flag) {
+		if f.Changed && f.Name != "format" {
+			flag = f.Name
+		}
+	})
+	switch {
+	case flag != "":
+		return cli.Usagef("--%s cannot be combined with --format raw or --dir", flag)
+	case len(args) == 2 && given("key"), !kv.ValidKey(o.pattern):
+		return cli.Usagef("--format raw and --dir need one key after the bucket, without wildcards")
+	case given("dir"):
+		return checkDirFlag(cmd, o.dir, "file", "format")
+	case o.file == "":
+		return cli.Usagef("--format requires --file")
+	}
+	return nil
+}
+
+// compare prints the differences and returns their number.
+func (o *diffOptions) compare(ctx context.Context, r *clientRun, bucket string) (int, error) {
+	entries, erased, err := entriesAt(ctx, r, bucket, o.pattern, &o.at)
+	if err != nil {
+		return 0, err
+	}
+	name, before := nameAt(bucket, &o.at), kvclient.Values(entries)
+	if o.dir != "" || o.input.Format == export.Raw {
+		if err := r.RequireAll(ctx, bucket, o.pattern, "a diff"); err != nil {
+			return 0, err
+		} else if len(erased) > 0 {
+			return 0, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("the value of key %s at that moment is unknown", o.pattern)}
+		}
+		stored := kvdiff.Side{Name: name + "/" + o.pattern}
+		if stored.Value, stored.Exists = before[o.pattern]; o.dir != "" {
+			return o.compareDir(r.out, stored)
+		}
+		return o.compareRaw(ctx, r.out, stored)
+	}
+	var after keyfile.Keys
+	otherName, buckets := o.file, []string{bucket}
+	if o.file != "" {
+		before, after, err = o.sidesOfFile(ctx, r, bucket, before)
+	} else {
+		otherName, buckets = o.other, append(buckets, o.other)
+		entries, err = r.Entries(ctx, o.other, o.pattern, false)
+		after = kvclient.Values(entries)
+	}
+	if err != nil {
+		return 0, err
+	}
+	for _, bucket := range slices.Compact(buckets) {
+		r.warnOfHiddenKeys(ctx, bucket, o.pattern)
+	}
+	for _, key := range erased { // Its old value is unknown, so it must not appear as added.
+		delete(after, key)
+	}
+	return showDiff(r.out, name, before, otherName, after)
+}
+
+func (o *diffOptions) sidesOfFile(ctx context.Context, r *clientRun, bucket string, stored keyfile.Keys) (before, after keyfile.Keys, err error) {
+	f, err := o.input.read(ctx, o.file)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := f.CheckParents(stored); err != nil && !o.input.Nested {
+		return nil, nil, o.input.refused(err)
+	}
+	search := kvclient.ShapeSearch{Client: r.Client, Bucket: bucket, At: &o.at}
+	return kvdiff.KeyFile{Search: search, Filter: o.pattern, Options: o.input.Options}.Sides(ctx, stored, f)
+}
+
+func (o *diffOptions) compareRaw(ctx context.Context, out *cli.Printer, stored kvdiff.Side) (int, error) {
+	data, err := readInput(ctx, o.file)
+	if err != nil {
+		return 0, err
+	}
+	var records []diffRecord
+	if local := (kvdiff.Side{Name: o.file, Value: data, Exists: true}); !stored.Equal(local) {
+		records = append(records, diffRecord{o.pattern, changeOf(stored.Exists, true), newSide(stored.Value, stored.Exists), newSide(data, true)})
+		if !out.Structured() {
+			kvdiff.Write(out, stored, local)
+		}
+	}
+	return len(records), listIfStructured(out, records)
+}
+
+func (o *diffOptions) compareDir(out *cli.Printer, stored kvdiff.Side) (int, error) {
+	before, err := stored.Tree()
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", stored.Name, err)
+	}
+	after, err := archive.Load(o.dir)
+	if err != nil {
+		return 0, err
+	}
+	changes := kvdiff.Trees(before, after)
+	if !out.Structured() {
+		kvdiff.WriteFiles(out, stored.Name, o.dir, changes)
+	}
+	return len(changes), listIfStructured(out, project(changes, func(c kvdiff.FileChange) fileDiffRecord {
+		existed, exists := c.Before.Kind != "", c.After.Kind != ""
+		return fileDiffRecord{o.pattern, c.Name, changeOf(existed, exists), newSide(c.Before.Data, existed), newSide(c.After.Data, exists),
+			c.Before.Kind, c.After.Kind}
+	}))
 }
 
 // showDiff prints the differences and returns the number of keys that differ.
-func showDiff(out *cli.Printer, before string, a keyfile.Keys, after string, b keyfile.Keys) (int, error) {
-	all := maps.Clone(a)
-	maps.Copy(all, b)
-	records := []diffRecord{}
-	for _, key := range slices.Sorted(maps.Keys(all)) {
+func showDiff(out *cli.Printer, aName string, a keyfile.Keys, bName string, b keyfile.Keys) (int, error) {
+	var records []diffRecord
+	for _, key := range kvdiff.Keys(a, b) {
 		x, inA := a[key]
 		y, inB := b[key]
-		if inA && inB && bytes.Equal(x, y) {
-			continue
-		}
-		c := diffRecord{Key: key, Change: "update", Before: newSide(x, inA), After: newSide(y, inB)}
-		switch {
-		case !inA:
-			c.Change = "create"
-		case !inB:
-			c.Change = "delete"
-		}
-		records = append(records, c)
+		records = append(records, diffRecord{key, changeOf(inA, inB), newSide(x, inA), newSide(y, inB)})
 		if !out.Structured() {
-			writeDiff(out, sideName(before, key, inA), readableSide(key, x, inA), sideName(after, key, inB), readableSide(key, y, inB))
+			kvdiff.Write(out, readableSide(aName, key, x, inA), readableSide(bName, key, y, inB))
 		}
 	}
-	if out.Structured() {
-		return len(records), out.List(records)
-	}
-	return len(records), nil
+	return len(records), listIfStructured(out, records)
 }
 
-func sideName(place, key string, there bool) string {
-	if !there {
-		return "/dev/null" // The name that diff tools use for a missing file.
+// readableSide returns a value for people, who get the outline of a shape.
+func readableSide(place, key string, value []byte, exists bool) kvdiff.Side {
+	if outline := keyfile.Outline(key, value); outline != nil {
+		value = outline
 	}
-	return place + "/" + key
+	return kvdiff.Side{Name: place + "/" + key, Value: value, Exists: exists}
 }
 
-// writeDiff writes the difference of one key as diff -u does.
-func writeDiff(w io.Writer, aName string, a *sideOf, bName string, b *sideOf) {
-	text := func(s *sideOf) ([]byte, bool) {
-		switch {
-		case s == nil:
-			return nil, true
-		case s.Encoding != "text":
-			return nil, false
-		case s.Value != "" && !strings.HasSuffix(s.Value, "\n"):
-			return []byte(s.Value + "\n"), true
-		}
-		return []byte(s.Value), true
+func listIfStructured(out *cli.Printer, records any) error {
+	if !out.Structured() {
+		return nil
 	}
-	x, xText := text(a)
-	y, yText := text(b)
-	d := []byte(nil)
-	if xText && yText {
-		d = diff.Diff(aName, x, bName, y)
-	}
-	if d == nil { // The values are binary, or differ only by being empty or by a final line break.
-		fmt.Fprintf(w, "diff %s %s\n--- %s\n+++ %s\nValues differ: %s, %s\n", aName, bName, aName, bName, sizeOf(a), sizeOf(b))
-		return
-	}
-	fmt.Fprintf(w, "%s", d)
-}
-
-func sizeOf(s *sideOf) string {
-	if s == nil {
-		return "none"
-	}
-	return cli.Plural(s.Length, "byte")
+	return out.List(records)
 }

@@ -46,34 +46,44 @@ func (h hook) checkFlags(cmd *cobra.Command) error {
 	return nil
 }
 
-// during calls follow until a stop signal arrives, and then lets a running command finish. follow calls trigger with
-// additional environment variables to request a run. Runs never overlap, and requests during a run cause one more.
-func (h hook) during(ctx context.Context, follow func(ctx context.Context, trigger func(env ...string)) error) error {
+// hookRequest asks for a run of the command.
+type hookRequest struct {
+	env  []string    // additional environment variables
+	done func(error) // receives the result of each attempt, unless a later request replaces this one first
+}
+
+// during calls follow until a stop signal arrives, and then lets a running command finish. follow calls trigger to
+// request a run. Runs never overlap, and requests during a run cause one more. Without a command, each succeeds at once.
+func (h hook) during(ctx context.Context, follow func(ctx context.Context, trigger func(hookRequest)) error) error {
 	var runner sync.WaitGroup
 	defer runner.Wait()
 	ctx, stop := signal.NotifyContext(ctx, child.StopSignals...)
 	defer stop() // Before the wait, so that a second SIGTERM ends this process.
-	requests := make(chan []string, 1)
+	requests := make(chan hookRequest, 1)
 	if h.line != "" {
 		runner.Go(func() { h.serve(ctx, requests) })
 	}
-	return interrupted(ctx, follow(ctx, func(env ...string) {
+	return interrupted(ctx, follow(ctx, func(request hookRequest) {
+		if h.line == "" {
+			request.done(nil)
+			return
+		}
 		select {
 		case <-requests: // The new request replaces it.
 		default:
 		}
-		requests <- env
+		requests <- request
 	}))
 }
 
-func (h hook) serve(ctx context.Context, requests <-chan []string) {
-	var env []string
+func (h hook) serve(ctx context.Context, requests <-chan hookRequest) {
+	var request hookRequest
 	var retry <-chan time.Time
 	var pause time.Duration
 	for {
 		select {
 		case <-ctx.Done():
-		case env = <-requests:
+		case request = <-requests:
 			pause = hookPauseMin
 		case <-retry:
 			pause = min(2*pause, hookPauseMax)
@@ -81,7 +91,11 @@ func (h hook) serve(ctx context.Context, requests <-chan []string) {
 		if retry = nil; ctx.Err() != nil {
 			return
 		}
-		switch err := h.run(env); {
+		err := h.run(request.env)
+		if err == nil || ctx.Err() == nil { // The stop signal may have ended the command too.
+			request.done(err)
+		}
+		switch {
 		case err == nil, ctx.Err() != nil:
 		case h.retry:
 			note(fmt.Sprintf("the command failed, and runs again in %s: %v", pause, err))

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -30,6 +31,8 @@ type exportOptions struct {
 	watching       bool
 	debounce       time.Duration
 	exec           hook
+	dir            string // once checked, it is also in file
+	reports, host  string
 }
 
 func newExportCommand(k *kvCommand) *cobra.Command {
@@ -43,6 +46,10 @@ By default it writes a flat list that import reads back. The format is that of -
 of --file implies, and otherwise YAML. Only YAML, JSON and CSV can hold binary values. For an application's own file,
 use --format raw (the value of one key), --nested, --env-names or --template.
 
+--dir unpacks a directory that put --dir has stored, and replaces the old tree in one step. The files get the owner,
+group and permissions of the directory, which is private (0700) unless you create it first. It must not be a mount
+point or contain other files, so a container mounts its parent.
+
 A template is a Go text/template, in which . maps keys to values and a missing key is an error. Its functions are
 key NAME, keyOr NAME DEFAULT, tree PREFIX, children PREFIX, fromJSON, quote and shellQuote.
 
@@ -53,21 +60,28 @@ With --watch the file is kept current, and contains whole transactions only. It 
 and when its keys are lost instead of deleted.
 
 With --exec it also runs a shell command at the start and after each replacement of the file. A failed run is retried
-with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
+with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.
+
+With --report it records in another bucket what this host has applied, for kv rollout. That needs write access to the
+keys HOST.> there.`,
 		Example: `  cleat kv export CONFIG > config.yaml
   cleat kv export CONFIG nginx.conf --format raw --file nginx.conf --check 'nginx -t -c "$CLEAT_FILE"'
-  cleat kv export CONFIG --prefix app --nested --file app.json --watch --exec 'systemctl reload app'`,
+  cleat kv export CONFIG --prefix app --nested --file app.json --watch --exec 'systemctl reload app'
+  cleat kv export CONFIG rules --dir /etc/app/rules --watch --report rollout`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		PreRunE: func(cmd *cobra.Command, args []string) error {
-			return cmp.Or(o.checkFlags(cmd), o.prepareRenderer(k.format, patternOf(args)))
+			return cmp.Or(o.prepareDir(cmd), o.checkFlags(cmd), o.prepareRenderer(k.format, patternOf(args)), o.prepareReport(cmd, args[0]))
 		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			return exportRun{o, r, args[0]}.run(ctx)
+			return exportRun{exportOptions: o, clientRun: r, bucket: args[0]}.run(ctx)
 		}),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.file, "file", "", "write to `FILE`")
+	f.StringVar(&o.dir, "dir", "", "unpack the key's archive as `DIRECTORY`")
+	f.StringVar(&o.reports, "report", "", "record this host's progress in `BUCKET`, for kv rollout")
+	f.StringVar(&o.host, "host", "", "with --report, the unique `NAME` of this host (default: its host name)")
 	f.Var(exportFormat{&o.renderer.Format}, "format", "the format: "+strings.Join(exportFormats(), ", "))
 	register(cmd, "format", cobra.FixedCompletions(exportFormats(), cobra.ShellCompDirectiveNoFileComp))
 	f.Var((*prefixFlag)(&o.renderer.Prefix), "prefix", "export only the keys below `PREFIX`, and strip it from their names")
@@ -81,8 +95,43 @@ with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.`,
 	f.BoolVar(&o.renderer.AllowEmpty, "allow-empty", false, "replace the file even if its keys or its shape are missing")
 	o.exec.addFlags(cmd, "with --watch, run this shell `COMMAND` after each replacement of the file")
 	addDebounceFlag(cmd, &o.debounce, "--watch")
-	addAtFlag(cmd, &o.at, "watch")
+	addAtFlag(cmd, &o.at, "watch", "report")
 	return cmd
+}
+
+// prepareDir makes the export of a directory that of a raw file.
+func (o *exportOptions) prepareDir(cmd *cobra.Command) (err error) {
+	if !cmd.Flags().Changed("dir") {
+		return nil
+	}
+	if err := checkDirFlag(cmd, o.dir, "file", "format", "output", "nested", "env-names", "template", "check-suffix"); err != nil {
+		return err
+	}
+	o.renderer.Dir, o.renderer.Format = true, export.Raw
+	o.file, err = filepath.Abs(o.dir) // The working directory may be in the tree that is replaced.
+	return err
+}
+
+func (o *exportOptions) prepareReport(cmd *cobra.Command, bucket string) error {
+	given := cmd.Flags().Changed
+	if !given("host") {
+		o.host, _ = os.Hostname() // An empty name is refused below.
+	}
+	switch {
+	case !given("report") && given("host"):
+		return cli.Usagef("--host requires --report")
+	case !given("report"):
+		return nil
+	case !kv.ValidBucket(o.reports):
+		return kvclient.Explain(jetstream.ErrInvalidBucketName, o.reports, "")
+	case o.file == "":
+		return cli.Usagef("--report requires --file or --dir")
+	case !kv.ValidKey(o.host):
+		return cli.Usagef("invalid host name %q: pass --host with letters, digits, - _ and single dots", o.host)
+	case o.reports == bucket:
+		return cli.Usagef("--report needs a bucket of its own, because a report in %s could change what is exported", bucket)
+	}
+	return nil
 }
 
 func (o *exportOptions) checkFlags(cmd *cobra.Command) error {
@@ -90,11 +139,11 @@ func (o *exportOptions) checkFlags(cmd *cobra.Command) error {
 	case given("exec") && !o.watching:
 		return cli.Usagef("--exec requires --watch")
 	case o.watching && o.file == "":
-		return cli.Usagef("--watch requires --file")
+		return cli.Usagef("--watch requires --file or --dir")
 	case given("check") && strings.TrimSpace(o.check) == "":
 		return cli.Usagef("--check needs a command")
 	case given("check") && o.file == "":
-		return cli.Usagef("--check requires --file")
+		return cli.Usagef("--check requires --file or --dir")
 	case given("check-timeout") && !given("check"):
 		return cli.Usagef("--check-timeout requires --check")
 	case given("check-suffix") && !given("check"):
@@ -137,6 +186,8 @@ func (o *exportOptions) prepareRenderer(output cli.Format, pattern string) (err 
 		return cli.Usagef("--nested writes yaml, json or toml, not %s", r.Format)
 	case r.EnvNames && r.Format != keyfile.Env:
 		return cli.Usagef("--env-names writes the format env, not %s", r.Format)
+	case r.Dir && subject.HasWildcard(r.Filter):
+		return cli.Usagef("--dir needs one key, without wildcards")
 	case r.Format == export.Raw && subject.HasWildcard(r.Filter):
 		return cli.Usagef("--format raw needs one key, without wildcards")
 	}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/export"
+	"github.com/cleatkv/cleat/internal/cli/fleet"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/sys/child"
@@ -23,10 +23,21 @@ import (
 type exportRun struct {
 	*exportOptions
 	*clientRun
-	bucket string
+	bucket   string
+	progress *fleet.Progress
 }
 
 func (e exportRun) run(ctx context.Context) error {
+	e.progress = &fleet.Progress{Publish: func(fleet.Outcome) {}}
+	if e.reports != "" {
+		path, err := filepath.Abs(e.file)
+		if err != nil {
+			return err
+		}
+		reporter := fleet.StartReporter(e.Client, e.reports, fleet.Export{Host: e.host, Path: path, Bucket: e.bucket, Keys: e.renderer.Filter}, note)
+		defer reporter.Close()
+		e.progress.Publish = reporter.Publish
+	}
 	e.warnOfHiddenKeys(ctx, e.bucket, e.renderer.Filter)
 	if e.file != "" && e.renderer.Flat() && (export.File{Path: e.file}).IsNested(e.renderer.Format) {
 		note("warning: " + e.file + " is nested, but this export is flat, so its application may not read it; pass --nested")
@@ -41,34 +52,38 @@ func (e exportRun) source() *export.Source {
 	return &export.Source{Client: e.Client, Bucket: e.bucket, At: &e.at, Renderer: &e.renderer, Notify: note}
 }
 
-// render reads the keys once. It returns the file and the entries in it.
-func (e exportRun) render(ctx context.Context) (c *export.Content, entries map[string]jetstream.KeyValueEntry, err error) {
-	r := &e.renderer
+// dumps reports whether a single export shows the keys as they are, whatever their shape says.
+func (e exportRun) dumps() bool { return e.renderer.Flat() && !e.renderer.EnvNames }
+
+// read reads the keys once. The version is unknown with --at.
+func (e exportRun) read(ctx context.Context) (entries map[string]jetstream.KeyValueEntry, version kvclient.Version, err error) {
 	read := func(filter string) (err error) {
 		if e.at.Given() {
 			entries, _, err = entriesAt(ctx, e.clientRun, e.bucket, filter, &e.at)
 		} else {
-			entries, err = e.Entries(ctx, e.bucket, filter, true)
+			entries, version, err = e.VersionedEntries(ctx, e.bucket, filter, kvclient.WatchOptions{})
 		}
 		return err
 	}
-	dump := r.Flat() && !r.EnvNames // It shows the keys as they are, whatever their shape says.
-	if dump {
-		err = read(r.Filter)
+	if e.dumps() {
+		err = read(e.renderer.Filter)
 	} else {
 		err = e.source().Read(ctx, read)
 	}
-	if err != nil {
-		return nil, nil, err
-	}
-	keys := kvclient.Values(entries)
+	return entries, version, err
+}
+
+// render returns the file, and removes the entries that are not in it.
+func (e exportRun) render(ctx context.Context, entries map[string]jetstream.KeyValueEntry) (*export.Content, error) {
+	r, keys, dump := &e.renderer, kvclient.Values(entries), e.dumps()
 	if err := r.Incomplete(keys); err != nil && dump {
 		note("warning: " + err.Error())
 	} else if err != nil {
-		return nil, nil, e.kept(err)
+		return nil, e.kept(err)
 	}
-	if c, err = r.Render(keys); err != nil {
-		return nil, nil, e.kept(err)
+	c, err := r.Render(keys)
+	if err != nil {
+		return nil, e.kept(err)
 	}
 	if !dump && !e.at.Given() {
 		missing, fates := r.Missing(keys, keys), kvclient.Fates(entries)
@@ -80,12 +95,32 @@ func (e exportRun) render(ctx context.Context) (c *export.Content, entries map[s
 	maps.DeleteFunc(entries, func(key string, entry jetstream.KeyValueEntry) bool {
 		return entry.Operation() != jetstream.KeyValuePut || !subject.Match(r.Filter, key)
 	})
-	return c, entries, nil
+	return c, nil
 }
 
-// once exports the keys. If the format cannot hold some, it writes the others and then returns an error.
 func (e exportRun) once(ctx context.Context) error {
-	content, entries, err := e.render(ctx)
+	entries, version, err := e.read(ctx)
+	if err != nil {
+		return err
+	}
+	if err := e.write(ctx, entries); err != nil {
+		e.refuse(ctx, version, err)
+		return err
+	}
+	e.progress.Replaced(version)(nil)
+	return nil
+}
+
+// refuse records that a version was not installed, unless the error says nothing about that version.
+func (e exportRun) refuse(ctx context.Context, version kvclient.Version, err error) {
+	if reason := export.Reason(err); reason != "" && ctx.Err() == nil {
+		e.progress.Refused(version, reason)
+	}
+}
+
+// write exports entries. If the format cannot hold some, it writes the others and then returns an error.
+func (e exportRun) write(ctx context.Context, entries map[string]jetstream.KeyValueEntry) error {
+	content, err := e.render(ctx, entries)
 	if err != nil {
 		return err
 	}
@@ -102,7 +137,7 @@ func (e exportRun) once(ctx context.Context) error {
 	if e.file == "" {
 		e.out.Raw = e.out.Raw || !e.style.Terminal // A redirected file must be exact.
 		_, err = e.out.Write(content.Data)
-	} else if _, err = e.destination(ctx, revision).Replace(content); errors.Is(err, export.ErrCheck) {
+	} else if _, err = e.destination(ctx, revision).Replace(content); export.CheckFailed(err) {
 		err = e.kept(err)
 	}
 	if err != nil {
@@ -118,28 +153,32 @@ func (e exportRun) once(ctx context.Context) error {
 
 // keep rewrites the file whenever the keys change, and calls replaced each time. The first good export always counts,
 // because an earlier process may have ended before it could act on the file.
-func (e exportRun) keep(ctx context.Context, replaced func(env ...string)) error {
+func (e exportRun) keep(ctx context.Context, replaced func(hookRequest)) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	started, stale := false, false
-	return e.source().Watch(ctx, export.File{Path: e.file}, e.debounce, func(content *export.Content, revision uint64, err error) error {
+	return e.source().Watch(ctx, export.File{Path: e.file}, e.debounce, func(content *export.Content, version kvclient.Version, err error) error {
 		changed := false
 		if err == nil {
-			changed, err = e.destination(ctx, revision).Replace(content)
-			if err != nil && !started && !errors.Is(err, export.ErrCheck) {
-				fail(err) // No change of the keys corrects an unwritable path.
+			changed, err = e.destination(ctx, version.Revision).Replace(content)
+			if err != nil && !started && !export.CheckFailed(err) {
+				defer fail(err) // No change of the keys corrects an unwritable path.
 			}
 		}
 		switch {
 		case err != nil:
 			stale = true
+			e.refuse(ctx, version, err)
 			return e.kept(err)
 		case changed || !started:
 			e.report(content)
 			noteKeys("warning: the export omits keys whose names or values the file format cannot represent", content.Omitted)
-			replaced(e.env(e.file, revision)...)
-		case stale:
-			note(e.file + " is current again")
+			replaced(hookRequest{e.env(e.file, version.Revision), e.progress.Replaced(version)})
+		default:
+			e.progress.Unchanged(version)
+			if stale {
+				note(e.file + " is current again")
+			}
 		}
 		started, stale = true, false
 		return nil
@@ -179,7 +218,9 @@ func (e exportRun) destination(ctx context.Context, revision uint64) export.File
 }
 
 func (e exportRun) report(c *export.Content) {
-	if e.file != "" {
+	if c.Tree != nil {
+		fmt.Fprintf(cli.Stderr, "%s of %s written to %s\n", cli.Plural(c.Tree.Files(), "file"), e.bucket, e.dir)
+	} else if e.file != "" {
 		fmt.Fprintf(cli.Stderr, "%s of %s written to %s\n", cli.Plural(c.Keys, "key"), e.bucket, e.file)
 	}
 	for _, w := range c.Warnings {

@@ -29,9 +29,10 @@ func checkDebounce(cmd *cobra.Command, d time.Duration, with string, enabled boo
 
 // execOnChange runs a shell command after each burst of changes.
 func execOnChange(ctx context.Context, f *kvclient.Follower, h hook) error {
-	return h.during(ctx, func(ctx context.Context, trigger func(...string)) error {
+	return h.during(ctx, func(ctx context.Context, trigger func(hookRequest)) error {
 		return f.OnChange(ctx, func(revision uint64) {
-			trigger("CLEAT_BUCKET="+f.Bucket, "CLEAT_REVISION="+strconv.FormatUint(revision, 10))
+			env := []string{"CLEAT_BUCKET=" + f.Bucket, "CLEAT_REVISION=" + strconv.FormatUint(revision, 10)}
+			trigger(hookRequest{env, func(error) {}})
 		})
 	})
 }

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strconv"
@@ -14,9 +16,11 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
-// valueSource is where the value of a write comes from: the argument, or with "-" standard input, or
-// the file of --file.
-type valueSource struct{ file string }
+// valueSource is where the value of a write comes from: the argument, standard input for "-", --file or --dir.
+type valueSource struct {
+	file, dir  string
+	allowEmpty bool
+}
 
 func (v *valueSource) addFlag(fs *pflag.FlagSet) {
 	fs.StringVar(&v.file, "file", "", "read the value from a `FILE`, - for standard input")
@@ -26,12 +30,18 @@ func (v *valueSource) addFlag(fs *pflag.FlagSet) {
 // is nil when there is no argument; then standard input is read, unless it is a terminal.
 func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo string, err error) {
 	switch {
+	case v.dir != "" && arg != nil:
+		return nil, "", cli.Usagef("give the value as an argument or with --dir, not both")
+	case v.dir != "":
+		value, err = packDir(v.dir, v.allowEmpty)
+		return value, "", err
 	case v.file != "" && arg != nil:
 		return nil, "", cli.Usagef("give the value as an argument or with --file, not both")
 	case v.file != "" && v.file != "-":
 		value, err = os.ReadFile(v.file)
 		return value, "", err
 	case arg != nil && *arg != "-":
+		warnOfFileReference(*arg)
 		return []byte(*arg), *arg, nil
 	case arg == nil && v.file == "" && cli.IsTerminal(os.Stdin):
 		e := cli.Usagef("required argument 'value' not provided")
@@ -40,6 +50,15 @@ func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo
 	}
 	value, err = cli.ReadAll(ctx, os.Stdin)
 	return value, "", err
+}
+
+// warnOfFileReference warns of a value such as @app.yaml, for which consul and curl would read the file.
+func warnOfFileReference(value string) {
+	if file, marked := strings.CutPrefix(value, "@"); marked {
+		if info, err := os.Stat(file); err == nil && !info.IsDir() {
+			note("warning: the value is the text " + value + "; to store the file's content, pass " + cli.Words("--file", file))
+		}
+	}
 }
 
 // argument is args[i], nil if there are fewer.
@@ -62,15 +81,21 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 		return err
 	}
 	revision, err := store(kv, value)
-	if err != nil {
+	operation := "PUT"
+	switch {
+	case errors.Is(err, kvclient.ErrUnchanged):
+		operation = "NONE"
+		note(fmt.Sprintf("nothing was written, because key %s has had this value since revision %d", key, revision))
+	case err != nil && v.dir != "":
+		return adviseOnDirSize(r.ExplainWrite(ctx, err, bucket, key), err, v.dir, len(value))
+	case err != nil:
 		return r.ExplainWrite(ctx, err, bucket, key)
-	}
-	if len(value) == 0 && (arg == nil || *arg == "-") {
+	case len(value) == 0 && (arg == nil || *arg == "-"):
 		note("warning: the input was empty, so key " + key + " now has an empty value")
 	}
 	r.warnOfExtendedTTL(ctx, bucket)
 	if r.out.Structured() {
-		return r.out.Object(writeRecord{bucket, key, &revision, "PUT"})
+		return r.out.Object(writeRecord{bucket, key, &revision, operation})
 	}
 	_, err = fmt.Fprintln(r.out, echo) // Like kv get, it keeps the lines of one value.
 	return err
@@ -78,26 +103,49 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 
 func (k *kvCommand) putCommand() *cobra.Command {
 	var v valueSource
+	var ifChanged bool
 	cmd := &cobra.Command{
 		Use:        "put <bucket> <key> [value]",
 		Short:      "Set the value of a key",
 		SuggestFor: []string{"set"},
 		Long: `Sets the value of a key.
 
-Without a value, or with "-", the value is read from standard input.`,
+Without a value, or with "-", the value is read from standard input.
+
+--dir stores a directory as one gzipped tar, for export --dir. It keeps contents, names, empty directories and the
+executable bit, leaves out .git, and refuses symbolic links and special files.`,
 		Example: `  cleat kv put CONFIG db.host db1
-  cleat kv put CONFIG tls.ca --file ca.pem`,
+  cleat kv put CONFIG tls.ca --file ca.pem
+  cleat kv put CONFIG rules --dir rules/ --if-changed`,
 		Args:              cli.Args("<bucket> <key> [value]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			return r.write(ctx, args[0], args[1], &v, argument(args, 2),
 				func(kv *kvclient.Writer, value []byte) (uint64, error) {
+					if ifChanged {
+						return kv.PutIfChanged(ctx, args[1], value)
+					}
 					return kv.Put(ctx, args[1], value)
 				})
 		}),
 	}
 	v.addFlag(cmd.Flags())
+	cmd.Flags().StringVar(&v.dir, "dir", "", "store a `DIRECTORY` as the value")
+	cmd.Flags().BoolVar(&v.allowEmpty, "allow-empty", false, "with --dir, accept a directory without files")
+	cmd.Flags().BoolVar(&ifChanged, "if-changed", false, "write nothing if the key already has this value")
 	k.addTTLFlag(cmd, keyTTLUsage)
+	checkTTL := cmd.PreRunE
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		switch dir := cmd.Flags().Changed("dir"); {
+		case ifChanged && (k.ttl > 0 || k.lease != ""):
+			return cli.Usagef("--if-changed cannot be combined with --ttl or --lease, because only a write sets them")
+		case v.allowEmpty && !dir:
+			return cli.Usagef("--allow-empty requires --dir")
+		case dir:
+			return cmp.Or(checkDirFlag(cmd, v.dir, "file"), checkTTL(cmd, args))
+		}
+		return checkTTL(cmd, args)
+	}
 	return cmd
 }
 

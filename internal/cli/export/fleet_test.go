@@ -192,7 +192,7 @@ func (h *host) halt() {
 	h.stop = nil
 }
 
-func (h *host) deliver(c *Content, _ uint64, err error) error {
+func (h *host) deliver(c *Content, _ kvclient.Version, err error) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if err != nil {

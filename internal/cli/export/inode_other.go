@@ -17,4 +17,6 @@ func openParked(*os.File) *os.File { return nil }
 
 func exchange(string, string) error { return errors.ErrUnsupported }
 
+func exchangeAtomically(string, string) error { return errors.ErrUnsupported }
+
 func awaitReaders(*os.File) {}

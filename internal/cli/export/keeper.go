@@ -47,24 +47,22 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 	if err := r.Incomplete(s.Keys); err != nil {
 		return nil, err
 	}
-	guarded := !r.AllowEmpty && k.File.exists()
 	c, failed := r.Render(s.Keys)
-	if guarded {
-		blank := failed == nil && r.Template != nil && len(bytes.TrimSpace(c.Data)) == 0
-		if err := k.checkRemainder(ctx, s, keys, blank); err != nil {
-			return nil, err
-		}
+	e := &evidence{guarded: !r.AllowEmpty && k.File.exists(), following: k.following, newLoss: s.Losses != k.last.losses,
+		hidden: s.Hidden != "", empty: keys.Empty(), shapeGone: r.Nested && !r.shaped(keys) && k.last.shaped,
+		blank:  failed == nil && r.Template != nil && len(bytes.TrimSpace(c.Data)) == 0,
+		nested: r.Nested, opaque: r.Template != nil || r.EnvNames, wasWhole: k.last.whole, keysUnknown: k.last.keys == nil}
+	if err := k.examineRemainder(ctx, s, e); err != nil {
+		return nil, err
 	}
-	if failed != nil {
-		return nil, failed
+	if err := cmp.Or(k.refusal(s, e), failed); err != nil {
+		return nil, err
 	}
-	if err := s.Inquiry.Resolve(ctx, missing, k.fates, k.last.time); err != nil {
-		return nil, fmt.Errorf("cannot find out why keys are missing: %w", err)
+	if err := k.examineMissing(ctx, s, e, missing, c); err != nil {
+		return nil, err
 	}
-	if i := slices.IndexFunc(missing, k.isLost); guarded && i >= 0 {
-		if old, _ := k.File.read(); !bytes.Equal(old, c.Data) { // Otherwise the file has nothing to lose.
-			return nil, held("the shape names key %s, but %s: undo that, or delete the key", missing[i], k.fates[missing[i]].Reason)
-		}
+	if err := k.refusal(s, e); err != nil {
+		return nil, err
 	}
 	c.NoteMissing(s.Keys, missing, k.fates)
 	r.NoteLostShape(ctx, c, s.Inquiry, k.shapeFate)
@@ -120,37 +118,70 @@ func (k *Keeper) shapes(s *kvclient.State) keyfile.Keys {
 	return shapes
 }
 
-// checkRemainder returns the reason to keep the file if a state has hidden keys, no content or no shape. Keys that
-// clients delete may leave the file empty. Keys that are lost, or were never there, may not.
-func (k *Keeper) checkRemainder(ctx context.Context, s *kvclient.State, keys keyfile.Keys, blank bool) error {
-	r, suspect, since := k.Renderer, !k.following, ""
-	if s.Losses != k.last.losses {
-		suspect, since = true, " since "+s.LastLoss
-	}
-	var reason error
-	switch {
-	case s.Hidden != "":
-		return held("the user may no longer read key %s", s.Hidden)
-	case suspect && keys.Empty():
-		reason = held("no key matches %s%s", r.Filter, since)
-	case r.Nested && !r.shaped(keys) && k.last.shaped:
-		if dropped, err := k.sectionDropped(ctx, s); dropped || err != nil {
+// examineRemainder adds the evidence that can clear a state without content or shape. That takes requests, so it gathers
+// only what can change the verdict.
+func (k *Keeper) examineRemainder(ctx context.Context, s *kvclient.State, e *evidence) (err error) {
+	if e.doubt() == keepShapeless {
+		if e.sectionDropped, err = k.sectionDropped(ctx, s); err != nil {
 			return err
 		}
+	}
+	if !e.deletesCanExplain() {
+		return nil
+	}
+	gone := absent(k.last.keys, s.Keys)
+	if err := s.Inquiry.Resolve(ctx, gone, k.fates, k.last.time); err != nil {
+		return err
+	}
+	for _, key := range gone {
+		e.gone = append(e.gone, k.fates[key].Cause)
+	}
+	for key, fate := range k.fates { // order: any one will do
+		e.newerMarker = e.newerMarker || k.Renderer.matches(key) && fate.Marked.After(k.last.time)
+	}
+	if !e.allDeleted() && e.markerCanProve() {
+		e.uneventful, err = s.Inquiry.Uneventful(ctx, k.last.time)
+	}
+	return err
+}
+
+// examineMissing adds the evidence about the keys that a shape names, but that have no value.
+func (k *Keeper) examineMissing(ctx context.Context, s *kvclient.State, e *evidence, missing []string, c *Content) error {
+	if err := s.Inquiry.Resolve(ctx, missing, k.fates, k.last.time); err != nil {
+		return fmt.Errorf("cannot find out why keys are missing: %w", err)
+	}
+	for _, key := range missing {
+		e.missing = append(e.missing, missingKey{key, k.fates[key].Cause, has(k.last.keys, key), has(k.last.missing, key)})
+	}
+	if e.lostKey() != "" {
+		old, _ := k.File.read() // An unreadable file counts as different.
+		e.sameContent = bytes.Equal(old, c.Data)
+	}
+	return nil
+}
+
+// refusal words the verdict. It returns nil if the file follows the bucket.
+func (k *Keeper) refusal(s *kvclient.State, e *evidence) error {
+	r, since := k.Renderer, ""
+	if e.newLoss {
+		since = " since " + s.LastLoss
+	}
+	switch e.verdict() {
+	case keepHidden:
+		return held("the user may no longer read key %s", s.Hidden)
+	case keepEmpty:
+		return held("no key matches %s%s", r.Filter, since)
+	case keepShapeless:
 		shape := cmp.Or(k.last.enclosing, k.last.shapes.Covering(r.Filter), keyfile.Join(r.Prefix, keyfile.ShapeKey))
-		reason = held("the shape %s has vanished%s: import the file again with --nested", shape, since)
-		if !keys.Empty() {
-			return reason // Even if the shape was deleted, the remaining keys would change their types.
-		}
-	case suspect && blank:
-		reason = held("the template produces no text%s", since)
+		return held("the shape %s has vanished%s: import the file again with --nested", shape, since)
+	case keepBlank:
+		return held("the template produces no text%s", since)
+	case keepLost:
+		key := e.lostKey()
+		return held("the shape names key %s, but %s: undo that, or delete the key", key, k.fates[key].Reason)
 	default:
 		return nil
 	}
-	if deleted, err := k.provesDeletes(ctx, s); deleted || err != nil {
-		return err
-	}
-	return reason
 }
 
 // sectionDropped reports whether the enclosing shape still exists, but no longer describes the file. That is the result
@@ -166,45 +197,6 @@ func (k *Keeper) sectionDropped(ctx context.Context, s *kvclient.State) (bool, e
 	}
 	_, exists := keys[key]
 	return exists && keys.Covering(k.Renderer.Filter) == "", nil
-}
-
-// provesDeletes reports whether keys of the file have gone, and all of those were deleted.
-func (k *Keeper) provesDeletes(ctx context.Context, s *kvclient.State) (bool, error) {
-	r, gone := k.Renderer, absent(k.last.keys, s.Keys)
-	notDeleted := func(key string) bool { return k.fates[key].Cause != kvclient.Deleted }
-	if err := s.Inquiry.Resolve(ctx, gone, k.fates, k.last.time); err != nil {
-		return false, err
-	}
-	if len(gone) > 0 && !slices.ContainsFunc(gone, notDeleted) {
-		return true, nil
-	}
-	// The keys of an existing file are unknown for a template or variable names, and inexact for a list that has closed
-	// its gaps. A marker that is newer than the file must do then, if nothing else can have removed keys.
-	inexact := r.Template != nil || r.EnvNames || r.Nested && slices.ContainsFunc(gone, func(key string) bool { return !notDeleted(key) })
-	for key, fate := range k.fates { // order: any one will do
-		if inexact && !k.following && r.matches(key) && fate.Marked.After(k.last.time) {
-			return s.Inquiry.Uneventful(ctx, k.last.time)
-		}
-	}
-	return false, nil
-}
-
-// isLost reports whether a missing key is a reason to keep the file. One that the file has always lacked is not, so that
-// a host which may read only a part of the keys still follows that part.
-func (k *Keeper) isLost(key string) bool {
-	if has(k.last.missing, key) {
-		return false
-	}
-	switch k.fates[key].Cause {
-	case kvclient.Lost:
-		return true
-	case kvclient.Hidden:
-		return has(k.last.keys, key) || k.last.whole
-	case kvclient.ProbablyLost:
-		return has(k.last.keys, key) || k.last.whole && k.last.keys == nil
-	default:
-		return false
-	}
 }
 
 // matching returns the sorted keys that the filter selects.
@@ -232,5 +224,5 @@ func (k *Keeper) ExistingKeys() []string {
 }
 
 func held(format string, args ...any) error {
-	return fmt.Errorf("%s (--allow-empty overrides this)", fmt.Sprintf(format, args...))
+	return heldError{fmt.Errorf("%s (--allow-empty overrides this)", fmt.Sprintf(format, args...))}
 }

@@ -1,4 +1,4 @@
-// Package export turns keys into the file that an application reads, and replaces that file only with a good one.
+// Package export turns keys into the file or directory that an application reads, and replaces it only with a good one.
 // A Renderer produces the content, a File checks and installs it, and a Keeper decides whether a watch may replace it.
 package export
 
@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/archive"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -30,12 +31,14 @@ type Renderer struct {
 	Template   *Template // replaces Format
 	Nested     bool
 	EnvNames   bool
+	Dir        bool // the Raw value is the archive of a directory
 	AllowEmpty bool // a missing Raw key is an empty file, and a Keeper holds nothing back
 }
 
 // Content is a rendered file.
 type Content struct {
 	Data      []byte
+	Tree      archive.Tree // of a directory, and otherwise nil
 	Keys      int
 	Shaped    bool     // a shape gave it its structure
 	Enclosing string   // the key of that shape, if the file is a section of it
@@ -91,7 +94,7 @@ func (r *Renderer) shaped(keys keyfile.Keys) bool {
 // Incomplete returns an error if an import or a rollback has written only a part of the file's keys.
 func (r *Renderer) Incomplete(all keyfile.Keys) error {
 	if key := all.Incomplete(r.Filter); key != "" && r.Format != Raw {
-		return fmt.Errorf("an import or a rollback is incomplete, as %s records: if it has stopped, repeat it or roll it back", key)
+		return fmt.Errorf("%w, as %s records: if it has stopped, repeat it or roll it back", errIncomplete, key)
 	}
 	return nil
 }
@@ -145,7 +148,11 @@ func (r *Renderer) Render(all keyfile.Keys) (c *Content, err error) {
 	case r.Format != Raw:
 		err = r.renderFlat(c, keys)
 	case len(keys) == 0 && !r.AllowEmpty:
-		err = &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("key not found: %s", r.Filter)}
+		err = &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("%w: %s", errNoKey, r.Filter)}
+	case len(keys) == 0 && r.Dir:
+		c.Tree = archive.Tree{}
+	case r.Dir:
+		c.Tree, err = archive.Unpack(all[r.Filter])
 	default:
 		c.Data = keys[strings.TrimPrefix(r.Filter, r.Prefix+".")]
 	}

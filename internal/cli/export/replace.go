@@ -25,10 +25,7 @@ const (
 	enclosingMark = "user.cleat.enclosing"
 )
 
-// ErrCheck marks the failure of File.Check.
-var ErrCheck = errors.New("the check failed")
-
-// File is the destination of an export.
+// File is the destination of an export. It is a directory if the Content has a Tree.
 type File struct {
 	Path    string
 	InPlace bool                         // keep the inode if there is no Check, or if a rename is impossible
@@ -44,6 +41,9 @@ type renameError struct{ error }
 // new content. It follows symbolic links, and keeps the file's permissions, owner, group and extended attributes. It
 // reports whether the content was different.
 func (f File) Replace(c *Content) (changed bool, err error) {
+	if c.Tree != nil {
+		return f.replaceTree(c.Tree)
+	}
 	changed, err = f.write(c.Data)
 	if err != nil {
 		return false, err
@@ -206,10 +206,15 @@ func (f File) fill(candidate *os.File, data []byte) error {
 	if err = cmp.Or(err, candidate.Sync(), candidate.Close()); err != nil {
 		return writeError(f.Path, err)
 	}
-	if f.Check != nil {
-		if err := f.Check(candidate.Name()); err != nil {
-			return fmt.Errorf("%w: %w", ErrCheck, err)
-		}
+	return f.check(candidate.Name())
+}
+
+func (f File) check(candidate string) error {
+	if f.Check == nil {
+		return nil
+	}
+	if err := f.Check(candidate); err != nil {
+		return checkError{err}
 	}
 	return nil
 }

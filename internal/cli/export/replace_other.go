@@ -12,3 +12,5 @@ func copyAccess(*os.File, string, os.FileInfo) error { return nil }
 func setMark(_, _, _ string) {}
 
 func readMark(_, _ string) string { return "" }
+
+func sameOwner(_, _ os.FileInfo) bool { return true }

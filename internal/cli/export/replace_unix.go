@@ -88,3 +88,8 @@ func readMark(path, mark string) string {
 	}
 	return string(buf[:n])
 }
+
+func sameOwner(a, b os.FileInfo) bool {
+	x, y := a.Sys().(*syscall.Stat_t), b.Sys().(*syscall.Stat_t)
+	return x.Uid == y.Uid && x.Gid == y.Gid
+}

@@ -88,7 +88,7 @@ func (s *Source) warnOfInference(denied string) {
 
 // Watch calls deliver with each version of a file, or with the reason to keep the existing one. An error from deliver is
 // reported, and the call is repeated.
-func (s *Source) Watch(ctx context.Context, file File, debounce time.Duration, deliver func(c *Content, revision uint64, err error) error) error {
+func (s *Source) Watch(ctx context.Context, file File, debounce time.Duration, deliver func(*Content, kvclient.Version, error) error) error {
 	s.filter = s.Renderer.scope()
 	return s.run(func(filter string) error {
 		ctx, restart := context.WithCancelCause(ctx)
@@ -107,11 +107,11 @@ func (s *Source) Watch(ctx context.Context, file File, debounce time.Duration, d
 				return nil
 			} else if err != nil {
 				keeper.learn(state) // The repeated call will not have these departures.
-				return deliver(nil, 0, err)
+				return deliver(nil, state.Version, err)
 			}
 			searching = searching && (r.Nested || len(state.Keys) == 0)
 			c, err := keeper.Render(ctx, state)
-			return deliver(c, state.Revision, err)
+			return deliver(c, state.Version, err)
 		})
 	})
 }

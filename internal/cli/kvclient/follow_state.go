@@ -17,8 +17,8 @@ import (
 
 // State is the watched keys at one moment, which is never inside a transaction.
 type State struct {
-	Keys     keyfile.Keys
-	Revision uint64 // of the latest change
+	Keys keyfile.Keys
+	Version
 
 	Losses   int    // how often keys have gone that were neither deleted nor expired
 	LastLoss string // what happened then, as a clause
@@ -41,7 +41,8 @@ func (f *Follower) OnState(ctx context.Context, fn func(*State) error) error {
 	w := &stateWatch{Follower: f, bucket: b}
 	d := debouncer[State]{quiet: f.Debounce, promptStart: true, repeat: time.Tick(repeatEvery), notify: f.Notify}
 	return d.run(ctx, w.run, func(s State) error {
-		s.Keys, s.Revision = make(keyfile.Keys, len(s.snapshot.Keys)), s.snapshot.Revision
+		s.Keys = make(keyfile.Keys, len(s.snapshot.Keys))
+		s.Filter, s.Epoch, s.Digest = f.Filter, s.snapshot.Epoch, digest(s.snapshot.Keys)
 		for key, e := range s.snapshot.Keys { // order: into a map
 			s.Keys[key] = e.Value
 		}
@@ -85,6 +86,13 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 		return err
 	}
 	var last *natskv.Snapshot
+	var marked uint64 // the revision of the latest marker since last
+	departed := func(d natskv.Departure) {
+		w.journal.add(d)
+		if d.Marker != nil {
+			marked = max(marked, d.Marker.Revision)
+		}
+	}
 	w.bucket.FollowViewAndDepartures(ctx, w.Filter, func(s *natskv.Snapshot, err error) {
 		if err != nil && w.state.snapshot == nil && natskv.Permanent(err) {
 			failure = err
@@ -99,6 +107,10 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 			return
 		}
 		if failure = w.assess(ctx, s, last); failure == nil {
+			if s != last {
+				w.state.Revision, marked = s.Revision, 0
+			}
+			w.state.Revision = max(w.state.Revision, marked) // A key that came and went leaves the snapshot the same.
 			w.state.snapshot, last, w.reported = s, s, w.state.Hidden
 			w.state.departures = departures
 			changed(w.state)
@@ -106,7 +118,7 @@ func (w *stateWatch) follow(ctx context.Context, changed func(State)) (failure e
 		if failure != nil || w.state.Hidden != "" {
 			stop()
 		}
-	}, w.journal.add)
+	}, departed)
 	return failure
 }
 

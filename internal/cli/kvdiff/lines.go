@@ -37,8 +37,13 @@ func (s Side) size() string {
 	return cli.Plural(len(s.Value), "byte")
 }
 
-// tree returns the directory in the value. A side without a value is an empty one.
-func (s Side) tree() (archive.Tree, error) {
+// Equal reports whether two sides have the same value, or none.
+func (s Side) Equal(other Side) bool {
+	return s.Exists == other.Exists && bytes.Equal(s.Value, other.Value)
+}
+
+// Tree returns the directory in the value. A side without a value is an empty one.
+func (s Side) Tree() (archive.Tree, error) {
 	if !s.Exists {
 		return archive.Tree{}, nil
 	}
@@ -76,11 +81,11 @@ func Trees(before, after archive.Tree) (changes []FileChange) {
 
 // changedFiles returns nil unless both sides are archives.
 func changedFiles(a, b Side) []FileChange {
-	before, err := a.tree()
+	before, err := a.Tree()
 	if err != nil {
 		return nil
 	}
-	after, err := b.tree()
+	after, err := b.Tree()
 	if err != nil {
 		return nil
 	}

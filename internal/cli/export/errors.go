@@ -1,0 +1,53 @@
+package export
+
+import (
+	"errors"
+	"syscall"
+
+	"github.com/cleatkv/cleat/internal/cli/archive"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+var (
+	errIncomplete = errors.New("an import or a rollback is incomplete")
+	errNoKey      = errors.New("key not found")
+	errForeign    = errors.New("the directory has files that the export did not write")
+	errMountPoint = errors.New("a mount point cannot be replaced")
+	errNoExchange = errors.New("the file system cannot exchange two directories in one step")
+)
+
+// checkError is the failure of File.Check.
+type checkError struct{ cause error }
+
+func (e checkError) Error() string { return "the check failed: " + e.cause.Error() }
+func (e checkError) Unwrap() error { return e.cause }
+
+// CheckFailed reports whether File.Check has caused an error.
+func CheckFailed(err error) bool { return errors.As(err, new(checkError)) }
+
+// heldError is a Keeper's refusal. It names only keys.
+type heldError struct{ error }
+
+// Reason says why a version was not installed, for readers who may not see its values. Errors can quote values and the
+// names in an archive, so only texts that are known to have neither are passed on. It returns "" for an error that does
+// not reject the version: an outage, or an import that is still running.
+func Reason(err error) string {
+	if check, ok := errors.AsType[checkError](err); ok {
+		return check.Error() // It has the exit status, and none of the output.
+	}
+	if held, ok := errors.AsType[heldError](err); ok {
+		return held.Error()
+	}
+	if errors.Is(err, errIncomplete) || natskv.Recoverable(err) {
+		return ""
+	}
+	for _, known := range []error{errNoKey, errForeign, errMountPoint, errNoExchange, archive.ErrTooLarge, archive.ErrInvalid} {
+		if errors.Is(err, known) {
+			return known.Error()
+		}
+	}
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		return "cannot write: " + errno.Error()
+	}
+	return "the keys cannot be exported; the host's log says why"
+}

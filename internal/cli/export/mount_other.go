@@ -1,0 +1,6 @@
+//go:build !linux
+
+package export
+
+// isMountPoint leaves it to the rename to refuse a mount point.
+func isMountPoint(string) bool { return false }

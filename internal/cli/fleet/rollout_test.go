@@ -1,0 +1,259 @@
+package fleet
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/embedded"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/test/effort"
+	"github.com/cleatkv/cleat/test/wait"
+)
+
+// site is a real server with the keys in bucket B, and the reports in R.
+type site struct {
+	kvclient.Client
+	t             *testing.T
+	ctx           context.Context
+	url           string
+	keys, reports jetstream.KeyValue
+}
+
+func newSite(t *testing.T) *site {
+	t.Parallel()
+	s := &site{t: t, ctx: t.Context()}
+	server, err := embedded.Start()
+	s.must(err)
+	t.Cleanup(func() { s.must(server.Close()) })
+	s.url = server.URL()
+	s.Client = s.connect()
+	s.keys, s.reports = s.create("B"), s.create("R")
+	return s
+}
+
+func (s *site) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *site) connect() kvclient.Client {
+	nc, err := nats.Connect(s.url, nats.Timeout(wait.Timeout))
+	s.must(err)
+	s.t.Cleanup(nc.Close)
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(wait.Timeout))
+	s.must(err)
+	return kvclient.Client{Session: &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: js, Timeout: wait.Timeout}}
+}
+
+func (s *site) create(bucket string) jetstream.KeyValue {
+	store, err := s.JS.CreateKeyValue(s.ctx, jetstream.KeyValueConfig{Bucket: bucket})
+	s.must(err)
+	return store
+}
+
+func (s *site) put(key, value string) {
+	_, err := s.keys.PutString(s.ctx, key, value)
+	s.must(err)
+}
+
+// follow starts a host that rejects the value "bad", and installs all others. It returns a function that stops it.
+func (s *site) follow(e Export) (stop func()) {
+	c := s.connect()
+	ctx, cancel := context.WithCancel(s.ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		r := StartReporter(c, "R", e, func(string) {})
+		defer r.Close()
+		p := Progress{Publish: r.Publish}
+		f := kvclient.Follower{Client: c, Bucket: e.Bucket, Filter: e.Keys, Notify: func(string) {}}
+		_ = f.OnState(ctx, func(state *kvclient.State) error { // It ends with ctx.
+			if string(state.Keys["app.a"]) == "bad" {
+				p.Refused(state.Version, "bad")
+			} else {
+				p.Replaced(state.Version)(nil)
+			}
+			return nil
+		})
+	})
+	stop = func() { cancel(); running.Wait() }
+	s.t.Cleanup(stop)
+	return stop
+}
+
+func (s *site) host(name string) (stop func()) { return s.follow(Export{name, "/file", "B", "app.>"}) }
+
+func (s *site) rollout(hosts ...string) *Rollout {
+	return &Rollout{Client: s.Client, Bucket: "B", Filter: "app.>", Reports: "R", Hosts: hosts}
+}
+
+// expect waits until the rows have the given states, and checks the exit code of a wait that ends then.
+func (s *site) expect(r *Rollout, want string, code int) {
+	s.t.Helper()
+	wait.For(s.t, want, func() error {
+		rows, err := r.Wait(s.ctx, 0)
+		var got []string
+		for _, row := range rows {
+			got = append(got, row.Host+" "+string(row.State))
+		}
+		if strings.Join(got, ", ") != want || cli.ExitCode(err) != code {
+			return fmt.Errorf("got %q: %v", got, err)
+		}
+		return nil
+	})
+}
+
+func TestSilentHostIsNeverDone(t *testing.T) {
+	compact := func(s *site) { s.must(s.keys.PurgeDeletes(s.ctx, jetstream.DeleteMarkersOlderThan(-1))) }
+	for name, change := range map[string]func(*site){
+		"put":              func(s *site) { s.put("app.a", "2") },
+		"equal put":        func(s *site) { s.put("app.a", "1") },
+		"put and undo":     func(s *site) { s.put("app.c", "1"); s.must(s.keys.Delete(s.ctx, "app.c")) },
+		"delete":           func(s *site) { s.must(s.keys.Delete(s.ctx, "app.a")) },
+		"compacted delete": func(s *site) { s.must(s.keys.Delete(s.ctx, "app.a")); compact(s) },
+		"compacted newest": func(s *site) { s.must(s.keys.Delete(s.ctx, "app.b")); compact(s) },
+		"stream purge": func(s *site) {
+			s.must(s.Request(s.ctx, "STREAM.PURGE.KV_B", map[string]string{"filter": "$KV.B.app.a"}, nil))
+		},
+		"recreated": func(s *site) {
+			s.must(s.JS.DeleteKeyValue(s.ctx, "B"))
+			s.create("B")
+			s.put("app.a", "1")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t)
+			s.put("app.a", "1")
+			s.put("app.b", "1")
+			s.host("live")
+			stop := s.host("silent")
+			s.expect(s.rollout(), "live applied, silent applied", cli.ExitOK)
+			stop()
+			s.put("other", "1")
+			s.expect(s.rollout(), "live applied, silent applied", cli.ExitOK)
+			change(s)
+			s.expect(s.rollout(), "live applied, silent pending", cli.ExitUnavailable)
+			s.host("silent")
+			s.expect(s.rollout(), "live applied, silent applied", cli.ExitOK)
+		})
+	}
+}
+
+func TestOnlyTheAwaitedVersionAndLaterOnesCount(t *testing.T) {
+	s := newSite(t)
+	s.expect(s.rollout(), "", cli.ExitUnavailable)
+	s.put("app.a", "bad")
+	stop := s.host("a")
+	s.expect(s.rollout(), "a check failed", cli.ExitGeneral)
+	stop()
+
+	s.put("app.a", "1")
+	r := s.rollout()
+	s.expect(r, "a pending", cli.ExitUnavailable)
+	s.put("app.a", "bad")
+	stop = s.host("a")
+	s.expect(r, "a check failed", cli.ExitGeneral)
+	s.put("app.a", "2")
+	s.expect(s.rollout(), "a applied", cli.ExitOK)
+	stop()
+	s.put("app.a", "3") // r has never seen the version that the host has.
+	s.expect(r, "a applied", cli.ExitOK)
+	s.expect(s.rollout(), "a pending", cli.ExitUnavailable)
+
+	s.must(s.JS.DeleteKeyValue(s.ctx, "B"))
+	s.create("B")
+	s.expect(r, "", cli.ExitConflict)
+}
+
+func TestWhichReportsCount(t *testing.T) {
+	s := newSite(t)
+	s.put("app.a", "1")
+	s.host("a.example.com")
+	stop := s.follow(Export{"a.example.com", "/second", "B", "app.a"})
+	s.follow(Export{"b", "/file", "B", "other.>"})
+	s.host("a")
+	s.expect(s.rollout(), "a applied, a.example.com applied, a.example.com applied", cli.ExitOK)
+	s.expect(s.rollout("a", "b"), "a applied, b not reported", cli.ExitUnavailable)
+	stop()
+	s.put("app.a", "2")
+	s.expect(s.rollout(), "a applied, a.example.com applied, a.example.com pending", cli.ExitUnavailable)
+	s.expect(s.rollout("a"), "a applied", cli.ExitOK)
+
+	// Values of other programs are no reports, and neither is one that is stored under another host's key.
+	own, err := s.reports.Get(s.ctx, Export{Host: "a", Path: "/file"}.key())
+	s.must(err)
+	for key, value := range map[string][]byte{"loaded.a": []byte("5e"), "c.1": own.Value(), "a.example.com.1": own.Value()} {
+		_, err := s.reports.Put(s.ctx, key, value)
+		s.must(err)
+	}
+	s.expect(s.rollout("a", "c"), "a applied, c not reported", cli.ExitUnavailable)
+
+	_, err = s.JS.UpdateKeyValue(s.ctx, jetstream.KeyValueConfig{Bucket: "R", TTL: time.Hour})
+	s.must(err)
+	s.expect(s.rollout(), "a applied, a.example.com applied, a.example.com pending", cli.ExitUsage)
+	s.expect(s.rollout("a"), "a applied", cli.ExitOK)
+}
+
+func TestMirrorIsComparedWithItsOrigin(t *testing.T) {
+	s := newSite(t)
+	s.put("app.a", "1")
+	_, err := s.JS.CreateKeyValue(s.ctx, jetstream.KeyValueConfig{Bucket: "M", Mirror: &jetstream.StreamSource{Name: "B"}})
+	s.must(err)
+	rollout := func() *Rollout { return &Rollout{Client: s.Client, Bucket: "M", Filter: ">", Reports: "R"} }
+	stop := s.follow(Export{"a", "/file", "M", "app.>"})
+	s.expect(rollout(), "a applied", cli.ExitOK)
+	stop()
+	s.put("app.a", "2")
+	if _, err := rollout().Wait(s.ctx, 0); err == nil {
+		t.Error("a host without the origin's change is done")
+	}
+}
+
+func TestReportReturnsToARecreatedBucket(t *testing.T) {
+	s := newSite(t)
+	s.must(s.JS.DeleteKeyValue(s.ctx, "R"))
+	s.host("a")
+	for range effort.Pick(1, 2) { // The second time, the host is idle.
+		s.create("R")
+		s.expect(s.rollout(), "a applied", cli.ExitOK)
+		s.must(s.JS.DeleteKeyValue(s.ctx, "R"))
+	}
+}
+
+func TestEachHostWritesOnceForAChange(t *testing.T) {
+	s, hosts := newSite(t), effort.Pick(20, 1000)
+	s.put("app.a", "0")
+	var names []string
+	for i := range hosts {
+		names = append(names, fmt.Sprint("host", i))
+		s.host(names[i])
+	}
+	expectWrites := func(changes int) {
+		t.Helper()
+		began := time.Now()
+		_, err := s.rollout(names...).Wait(s.ctx, 4*wait.Timeout)
+		s.must(err)
+		b, err := natskv.Open(s.ctx, s.JS, "R")
+		s.must(err)
+		t.Logf("%d hosts, %d versions: %d writes; waited %s", hosts, changes, b.Info.State.LastSeq, time.Since(began))
+		if b.Info.State.LastSeq != uint64(changes*hosts) {
+			t.Errorf("want %d writes", changes*hosts)
+		}
+	}
+	expectWrites(1)
+	s.put("app.a", "1")
+	expectWrites(2)
+	s.put("other", "1")
+	time.Sleep(effort.Pick(0, 65*time.Second)) // A watch repeats its state once a minute.
+	expectWrites(2)
+}
