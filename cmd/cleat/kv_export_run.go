@@ -86,11 +86,11 @@ func (e exportRun) render(ctx context.Context, entries map[string]jetstream.KeyV
 		return nil, e.kept(err)
 	}
 	if !dump && !e.at.Given() {
-		missing, fates := r.Missing(keys, keys), kvclient.Fates(entries)
-		inquiry := kvclient.Inquiry{Client: e.Client, Bucket: e.bucket, Filter: r.Filter}
-		_ = inquiry.Resolve(ctx, missing, fates, time.Time{}) // After a failure, the keys remain doubtful.
-		c.NoteMissing(keys, missing, fates)
-		r.NoteLostShape(ctx, c, inquiry, map[string]kvclient.Fate{})
+		missing, absences := r.Missing(keys, keys), kvclient.Absences(entries)
+		lookup := kvclient.Lookup{Client: e.Client, Bucket: e.bucket, Filter: r.Filter}
+		_ = lookup.Resolve(ctx, missing, absences, time.Time{}) // After a failure, the keys remain doubtful.
+		c.NoteMissing(keys, missing, absences)
+		r.NoteLostShape(ctx, c, lookup, map[string]kvclient.Absence{})
 	}
 	maps.DeleteFunc(entries, func(key string, entry jetstream.KeyValueEntry) bool {
 		return entry.Operation() != jetstream.KeyValuePut || !subject.Match(r.Filter, key)

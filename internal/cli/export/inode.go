@@ -24,7 +24,8 @@ const (
 var errNotWritable = errors.New("the file is not writable")
 
 // replaceKeepingInode gives an existing file new content in its own inode, which bind mounts and hard links share.
-// Meanwhile a stand-in with the new content takes its name, so whoever opens the path gets a whole file:
+// Meanwhile the inode has a temporary name (it is parked), and a stand-in with the new content takes its place, so whoever
+// opens the path gets a whole file:
 //
 //	            path       parked name
 //	prepare     inode      stand-in

@@ -15,15 +15,15 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// Keeper renders the successive states of a watch, and refuses those that result from an accident instead of a write.
+// Keeper renders the successive states of a watch, and refuses those that result from an unintended loss instead of a write.
 type Keeper struct {
 	Renderer *Renderer
 	File     File
 
-	following bool // a state has been accepted
-	last      version
-	fates     map[string]kvclient.Fate // of the missing keys that matter
-	shapeFate map[string]kvclient.Fate // see Renderer.NoteLostShape
+	following    bool // a state has been accepted
+	last         version
+	absences     map[string]kvclient.Absence // of the missing keys that matter
+	shapeAbsence map[string]kvclient.Absence // see Renderer.NoteLostShape
 }
 
 // version describes the last accepted state. Before the first, it has what the existing file reveals.
@@ -64,8 +64,8 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 	if err := k.refusal(s, e); err != nil {
 		return nil, err
 	}
-	c.NoteMissing(s.Keys, missing, k.fates)
-	r.NoteLostShape(ctx, c, s.Inquiry, k.shapeFate)
+	c.NoteMissing(s.Keys, missing, k.absences)
+	r.NoteLostShape(ctx, c, s.Lookup, k.shapeAbsence)
 	if k.last.enclosing != "" && !c.Shaped && !keys.Empty() {
 		c.warn("names and types are now inferred, because the shape no longer describes this section", []string{k.last.enclosing})
 	}
@@ -79,29 +79,29 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 	return c, nil
 }
 
-// learn updates the fates. The first call also examines the existing file.
+// learn updates the absences. The first call also examines the existing file.
 func (k *Keeper) learn(s *kvclient.State) {
-	if k.fates == nil {
-		k.fates, k.shapeFate = map[string]kvclient.Fate{}, map[string]kvclient.Fate{}
+	if k.absences == nil {
+		k.absences, k.shapeAbsence = map[string]kvclient.Absence{}, map[string]kvclient.Absence{}
 		k.last = version{keys: k.ExistingKeys(), shaped: readMark(k.File.Path, shapedMark) != "",
 			whole: readMark(k.File.Path, wholeMark) != "", enclosing: readMark(k.File.Path, enclosingMark)}
 		if info, err := os.Stat(k.File.Path); err == nil {
 			k.last.time = info.ModTime()
 		}
 	}
-	for key, fate := range s.Gone { // order: into a map
-		k.fates[key] = k.fates[key].Update(fate)
+	for key, absence := range s.Gone { // order: into a map
+		k.absences[key] = k.absences[key].Update(absence)
 	}
-	maps.DeleteFunc(k.fates, func(key string, _ kvclient.Fate) bool {
+	maps.DeleteFunc(k.absences, func(key string, _ kvclient.Absence) bool {
 		_, exists := s.Keys[key]
 		return exists
 	})
 }
 
-// forgetOthers drops the fates of keys that neither a shape nor the file has, because keys may come and go forever.
+// forgetOthers drops the absences of keys that neither a shape nor the file has, because keys may come and go forever.
 func (k *Keeper) forgetOthers(missing []string) {
 	if k.following {
-		maps.DeleteFunc(k.fates, func(key string, _ kvclient.Fate) bool {
+		maps.DeleteFunc(k.absences, func(key string, _ kvclient.Absence) bool {
 			return !has(missing, key) && !has(k.last.keys, key) && k.last.shapes[key] == nil
 		})
 	}
@@ -111,7 +111,7 @@ func (k *Keeper) forgetOthers(missing []string) {
 func (k *Keeper) shapes(s *kvclient.State) keyfile.Keys {
 	shapes := s.Keys.Shapes()
 	for key, value := range k.last.shapes { // order: into a map
-		if k.fates[key].Cause != kvclient.Deleted && s.Keys.Covering(keyfile.Join(keyfile.PrefixOf(key), ">")) == "" {
+		if k.absences[key].Cause != kvclient.Deleted && s.Keys.Covering(keyfile.Join(keyfile.PrefixOf(key), ">")) == "" {
 			shapes[key] = value
 		}
 	}
@@ -130,28 +130,28 @@ func (k *Keeper) examineRemainder(ctx context.Context, s *kvclient.State, e *evi
 		return nil
 	}
 	gone := absent(k.last.keys, s.Keys)
-	if err := s.Inquiry.Resolve(ctx, gone, k.fates, k.last.time); err != nil {
+	if err := s.Lookup.Resolve(ctx, gone, k.absences, k.last.time); err != nil {
 		return err
 	}
 	for _, key := range gone {
-		e.gone = append(e.gone, k.fates[key].Cause)
+		e.gone = append(e.gone, k.absences[key].Cause)
 	}
-	for key, fate := range k.fates { // order: any one will do
-		e.newerMarker = e.newerMarker || k.Renderer.matches(key) && fate.Marked.After(k.last.time)
+	for key, absence := range k.absences { // order: any one will do
+		e.newerMarker = e.newerMarker || k.Renderer.matches(key) && absence.Marked.After(k.last.time)
 	}
 	if !e.allDeleted() && e.markerCanProve() {
-		e.uneventful, err = s.Inquiry.Uneventful(ctx, k.last.time)
+		e.uneventful, err = s.Lookup.Uneventful(ctx, k.last.time)
 	}
 	return err
 }
 
 // examineMissing adds the evidence about the keys that a shape names, but that have no value.
 func (k *Keeper) examineMissing(ctx context.Context, s *kvclient.State, e *evidence, missing []string, c *Content) error {
-	if err := s.Inquiry.Resolve(ctx, missing, k.fates, k.last.time); err != nil {
+	if err := s.Lookup.Resolve(ctx, missing, k.absences, k.last.time); err != nil {
 		return fmt.Errorf("cannot find out why keys are missing: %w", err)
 	}
 	for _, key := range missing {
-		e.missing = append(e.missing, missingKey{key, k.fates[key].Cause, has(k.last.keys, key), has(k.last.missing, key)})
+		e.missing = append(e.missing, missingKey{key, k.absences[key].Cause, has(k.last.keys, key), has(k.last.missing, key)})
 	}
 	if e.lostKey() != "" {
 		old, _ := k.File.read() // An unreadable file counts as different.
@@ -178,7 +178,7 @@ func (k *Keeper) refusal(s *kvclient.State, e *evidence) error {
 		return held("the template produces no text%s", since)
 	case keepLost:
 		key := e.lostKey()
-		return held("the shape names key %s, but %s: undo that, or delete the key", key, k.fates[key].Reason)
+		return held("the shape names key %s, but %s: undo that, or delete the key", key, k.absences[key].Reason)
 	default:
 		return nil
 	}
@@ -187,7 +187,7 @@ func (k *Keeper) refusal(s *kvclient.State, e *evidence) error {
 // sectionDropped reports whether the enclosing shape still exists, but no longer describes the file. That is the result
 // of a write, so the file follows the keys that remain.
 func (k *Keeper) sectionDropped(ctx context.Context, s *kvclient.State) (bool, error) {
-	key, keys, q := k.last.enclosing, s.Keys, s.Inquiry
+	key, keys, q := k.last.enclosing, s.Keys, s.Lookup
 	if _, read := keys[key]; key != "" && !read { // A restarted watch reads only the section.
 		entries, err := q.Client.Entries(ctx, q.Bucket, key, true)
 		if err != nil && !natskv.Denied(err) {

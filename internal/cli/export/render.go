@@ -112,22 +112,22 @@ func absent(keys []string, all keyfile.Keys) []string {
 }
 
 // NoteMissing warns of the Missing keys that are not known to be deleted, and sets Whole.
-func (c *Content) NoteMissing(all keyfile.Keys, missing []string, fates map[string]kvclient.Fate) {
-	doubtful := slices.DeleteFunc(slices.Clone(missing), func(key string) bool { return fates[key].Cause == kvclient.Deleted })
+func (c *Content) NoteMissing(all keyfile.Keys, missing []string, absences map[string]kvclient.Absence) {
+	doubtful := slices.DeleteFunc(slices.Clone(missing), func(key string) bool { return absences[key].Cause == kvclient.Deleted })
 	c.warn("the export lacks keys that its shape names, and they may be lost instead of deleted; restore them, "+
 		"or import the file again with --nested", doubtful)
 	c.Whole = len(doubtful) == 0 && len(all.Shapes()) > 0
 }
 
 // NoteLostShape warns if the retention window proves that the shape of a nested file was lost, because nothing names the
-// keys that were lost with it. fates keeps the answer between calls.
-func (r *Renderer) NoteLostShape(ctx context.Context, c *Content, q kvclient.Inquiry, fates map[string]kvclient.Fate) {
+// keys that were lost with it. absences keeps the answer between calls.
+func (r *Renderer) NoteLostShape(ctx context.Context, c *Content, q kvclient.Lookup, absences map[string]kvclient.Absence) {
 	if !r.Nested || c.Shaped {
-		clear(fates)
+		clear(absences)
 		return
 	}
 	key := keyfile.Join(r.Prefix, keyfile.ShapeKey)
-	if q.Resolve(ctx, []string{key}, fates, time.Time{}) == nil && fates[key].Cause == kvclient.Lost {
+	if q.Resolve(ctx, []string{key}, absences, time.Time{}) == nil && absences[key].Cause == kvclient.Lost {
 		c.warn("the export may lack keys, because its shape is lost too; roll back, or import the file again with --nested", []string{key})
 	}
 }

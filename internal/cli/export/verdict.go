@@ -39,7 +39,7 @@ type evidence struct {
 
 	gone        []kvclient.Cause // of the file's keys that the state lacks
 	newerMarker bool             // a key has a marker that is newer than the file
-	uneventful  bool             // see kvclient.Inquiry.Uneventful
+	uneventful  bool             // see kvclient.Lookup.Uneventful
 	missing     []missingKey
 }
 

@@ -46,7 +46,7 @@ func TestVerdict(t *testing.T) {
 		"blank while watching":     {evidence{following: true, blank: true, opaque: true}, follow},
 		"blank, marker":            {evidence{blank: true, opaque: true, newerMarker: true, uneventful: true}, follow},
 		"blank, no marker":         {evidence{blank: true, opaque: true, uneventful: true}, keepBlank},
-		"blank, marker, accident":  {evidence{blank: true, opaque: true, newerMarker: true}, keepBlank},
+		"blank, marker, a purge":   {evidence{blank: true, opaque: true, newerMarker: true}, keepBlank},
 		"blank, marker, live loss": {evidence{blank: true, opaque: true, following: true, newLoss: true, newerMarker: true, uneventful: true}, keepBlank},
 
 		"shape deleted alone":     {evidence{following: true, shapeGone: true, gone: deleted}, keepShapeless},

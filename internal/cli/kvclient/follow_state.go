@@ -24,8 +24,8 @@ type State struct {
 	LastLoss string // what happened then, as a clause
 	Hidden   string // a key that is missing because the user may no longer read it, or ""
 
-	Gone    map[string]Fate // what the watch has learned about missing keys since the previous call
-	Inquiry Inquiry
+	Gone   map[string]Absence // what the watch has learned about missing keys since the previous call
+	Lookup Lookup
 
 	snapshot   *natskv.Snapshot
 	departures int // how many the watch had recorded at the snapshot
@@ -46,7 +46,7 @@ func (f *Follower) OnState(ctx context.Context, fn func(*State) error) error {
 		for key, e := range s.snapshot.Keys { // order: into a map
 			s.Keys[key] = e.Value
 		}
-		s.Gone, s.Inquiry = w.journal.take(s.departures), Inquiry{f.Client, f.Bucket, f.section()}
+		s.Gone, s.Lookup = w.journal.take(s.departures), Lookup{f.Client, f.Bucket, f.section()}
 		return fn(&s)
 	})
 }

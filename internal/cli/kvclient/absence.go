@@ -14,19 +14,19 @@ import (
 // Cause is why a key has no value.
 type Cause int
 
-// The causes. An Inquiry resolves the first two into the others.
+// The causes. A Lookup resolves the first two into the others.
 const (
 	Unexamined   Cause = iota // there is no marker
 	Expired                   // by its own TTL or by the bucket's; the marker does not say which
 	Deleted                   // by a client, by its own TTL, or with its lease
 	Lost                      // by the bucket's TTL or a stream purge
-	ProbablyLost              // there is no marker, and the bucket has had an accident that explains it
+	ProbablyLost              // there is no marker, and the bucket has had a TTL, a purge or a new epoch that explains it
 	Hidden                    // the user may not read it
 	Unexplained               // it was either lost, or deleted and then compacted
 )
 
-// Fate is what is known about a key that has no value.
-type Fate struct {
+// Absence is what is known about a key that has no value.
+type Absence struct {
 	Cause   Cause
 	Reason  string    // of a loss, as a clause
 	Written time.Time // of the last value; zero if unknown
@@ -40,7 +40,7 @@ const (
 	clockSlack = time.Second // Another server than the leader may have reported a time.
 )
 
-func fateOf(d natskv.Departure) (f Fate) {
+func absenceOf(d natskv.Departure) (f Absence) {
 	var ttl time.Duration
 	if d.Value != nil {
 		f.Written, ttl = d.Value.Created, parseTTL(d.Value.Header.Get(jetstream.MsgTTLHeader))
@@ -64,20 +64,20 @@ func fateOf(d natskv.Departure) (f Fate) {
 
 func isExpiry(marker *natskv.Entry) bool { return marker.Header.Get(header.MarkerReason) == "MaxAge" }
 
-// Fates returns what the markers among entries say about their keys.
-func Fates(entries map[string]jetstream.KeyValueEntry) map[string]Fate {
-	fates := map[string]Fate{}
+// Absences returns what the markers among entries say about their keys.
+func Absences(entries map[string]jetstream.KeyValueEntry) map[string]Absence {
+	absences := map[string]Absence{}
 	for key, entry := range entries { // order: into a map
 		if e, ok := entry.(*Entry); ok && !e.entry.Exists() {
-			fates[key] = fateOf(natskv.Departure{Marker: &e.entry})
+			absences[key] = absenceOf(natskv.Departure{Marker: &e.entry})
 		}
 	}
-	return fates
+	return absences
 }
 
-// Update returns the fate after news about the same key. A view that reloads reports a marker again, but knows less about
+// Update returns the absence after news about the same key. A view that reloads reports a marker again, but knows less about
 // it than when it saw it arrive.
-func (f Fate) Update(news Fate) Fate {
+func (f Absence) Update(news Absence) Absence {
 	if news.Cause == Expired && news.Marked.Equal(f.Marked) {
 		return f
 	}
@@ -97,18 +97,18 @@ func parseTTL(text string) time.Duration {
 type journal struct {
 	mu      sync.Mutex
 	taken   int
-	pending []keyFate
+	pending []keyAbsence
 }
 
-type keyFate struct {
-	key  string
-	fate Fate
+type keyAbsence struct {
+	key     string
+	absence Absence
 }
 
 func (j *journal) add(d natskv.Departure) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.pending = append(j.pending, keyFate{d.Key, fateOf(d)})
+	j.pending = append(j.pending, keyAbsence{d.Key, absenceOf(d)})
 }
 
 func (j *journal) count() int {
@@ -118,13 +118,13 @@ func (j *journal) count() int {
 }
 
 // take removes and returns the departures up to an earlier count.
-func (j *journal) take(count int) map[string]Fate {
+func (j *journal) take(count int) map[string]Absence {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	fates := map[string]Fate{}
+	absences := map[string]Absence{}
 	for _, p := range j.pending[:count-j.taken] {
-		fates[p.key] = fates[p.key].Update(p.fate)
+		absences[p.key] = absences[p.key].Update(p.absence)
 	}
 	j.pending, j.taken = j.pending[count-j.taken:], count
-	return fates
+	return absences
 }

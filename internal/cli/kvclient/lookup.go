@@ -12,20 +12,20 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Inquiry asks the server what became of keys of a filter that went while nobody was watching.
-type Inquiry struct {
+// Lookup asks the server what became of keys of a filter that went while nobody was watching.
+type Lookup struct {
 	Client         Client
 	Bucket, Filter string
 }
 
-// Resolve determines the fates of those keys that are Unexamined or Expired. The keys are presumed to have existed at
-// since. Grants and the retention window give proof; the bucket's recorded accidents give a likely cause.
-func (q Inquiry) Resolve(ctx context.Context, keys []string, fates map[string]Fate, since time.Time) error {
-	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return fates[key].Cause > Expired })
+// Resolve determines the absences of those keys that are Unexamined or Expired. The keys are presumed to have existed at
+// since. Grants and the retention window give proof; the bucket's recorded events give a likely cause.
+func (q Lookup) Resolve(ctx context.Context, keys []string, absences map[string]Absence, since time.Time) error {
+	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return absences[key].Cause > Expired })
 	if len(keys) == 0 {
 		return nil
 	}
-	a, err := q.accidents(ctx, since)
+	a, err := q.lossEvents(ctx, since)
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func (q Inquiry) Resolve(ctx context.Context, keys []string, fates map[string]Fa
 				return err
 			}
 		}
-		f := fates[key]
+		f := absences[key]
 		switch reason := a.explain(key, f); {
 		case !readable:
 			f.Cause, f.Reason = Hidden, "the user may not read it"
@@ -53,23 +53,23 @@ func (q Inquiry) Resolve(ctx context.Context, keys []string, fates map[string]Fa
 		default:
 			f.Cause = Unexplained
 		}
-		fates[key] = f
+		absences[key] = f
 	}
 	return nil
 }
 
-// Uneventful reports whether the user may read all keys, and no accident since a time can have removed any.
-func (q Inquiry) Uneventful(ctx context.Context, since time.Time) (bool, error) {
-	a, err := q.accidents(ctx, since)
+// Uneventful reports whether the user may read all keys, and nothing but deletes can have removed any since a time.
+func (q Lookup) Uneventful(ctx context.Context, since time.Time) (bool, error) {
+	a, err := q.lossEvents(ctx, since)
 	if err != nil {
 		return false, err
 	}
-	return a.readsAll && a.explain(q.Filter, Fate{}) == "", nil
+	return a.readsAll && a.explain(q.Filter, Absence{}) == "", nil
 }
 
 // readWindow returns the causes that the retention window proves. It keeps markers that were compacted, so a key whose
 // last entry there is a value was not deleted.
-func (q Inquiry) readWindow(ctx context.Context, b *natskv.Bucket, keys []string) (map[string]Cause, error) {
+func (q Lookup) readWindow(ctx context.Context, b *natskv.Bucket, keys []string) (map[string]Cause, error) {
 	if !b.Retains() {
 		return nil, nil
 	}
@@ -103,8 +103,8 @@ func (q Inquiry) readWindow(ctx context.Context, b *natskv.Bucket, keys []string
 	return causes, err
 }
 
-// accidents is what may have removed keys from a bucket in some period, other than clients' deletes.
-type accidents struct {
+// lossEvents lists what may have removed keys from a bucket in some period, other than clients' deletes.
+type lossEvents struct {
 	bucket   *natskv.Bucket
 	readsAll bool
 	newEpoch bool
@@ -112,12 +112,12 @@ type accidents struct {
 	ttl      time.Duration // the shortest that the bucket has had, or 0
 }
 
-func (q Inquiry) accidents(ctx context.Context, since time.Time) (*accidents, error) {
+func (q Lookup) lossEvents(ctx context.Context, since time.Time) (*lossEvents, error) {
 	b, err := natskv.Open(ctx, q.Client.JS, q.Bucket)
 	if err != nil {
 		return nil, Explain(err, q.Bucket, "")
 	}
-	a := &accidents{bucket: b, newEpoch: b.History.Time.After(since), ttl: b.Info.Config.MaxAge}
+	a := &lossEvents{bucket: b, newEpoch: b.History.Time.After(since), ttl: b.Info.Config.MaxAge}
 	if a.readsAll, err = q.Client.ReadsAll(ctx, q.Bucket, q.Filter); err != nil {
 		return nil, err
 	}
@@ -141,8 +141,8 @@ func (q Inquiry) accidents(ctx context.Context, since time.Time) (*accidents, er
 	return a, nil
 }
 
-// explain returns the accident that may have removed a key, or keys of a filter, as a clause. It is "" if there is none.
-func (a *accidents) explain(keys string, f Fate) string {
+// explain returns the event that may have removed a key, or keys of a filter, as a clause. It is "" if there is none.
+func (a *lossEvents) explain(keys string, f Absence) string {
 	info := a.bucket.Info
 	switch {
 	case a.ttl > 0 && cmp.Or(f.Written, info.Created).Add(a.ttl).Before(info.TimeStamp.Add(clockSlack)):
