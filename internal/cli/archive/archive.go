@@ -24,6 +24,7 @@ const (
 	EntriesMax = 10_000
 
 	nameBytesMax = 1024
+	baseBytesMax = 255                                       // of its last element, as in common file systems
 	tarBytesMax  = BytesMax + EntriesMax*(nameBytesMax+2048) // with headers and padding
 )
 
@@ -179,8 +180,8 @@ type builder struct {
 
 // add adds an entry and its missing parents. content is not read for a directory.
 func (b *builder) add(name string, kind Kind, content io.Reader) (err error) {
-	if len(name) > nameBytesMax {
-		return fmt.Errorf("the name %.200q is longer than %d bytes", name, nameBytesMax)
+	if len(name) > nameBytesMax || len(path.Base(name)) > baseBytesMax {
+		return fmt.Errorf("the name %.200q is longer than %d bytes, or has an element longer than %d", name, nameBytesMax, baseBytesMax)
 	}
 	if slices.ContainsFunc(strings.Split(name, "/"), func(part string) bool { return part == "" || part == "." || part == ".." }) {
 		return fmt.Errorf("%q is not a plain name inside the directory", name)

@@ -121,6 +121,7 @@ func TestUnpackRefusesBadArchives(t *testing.T) {
 		"duplicate":      zipped(tarOf(tar.Header{Name: "a"}, tar.Header{Name: "./a"})),
 		"below a file":   zipped(tarOf(tar.Header{Name: "a"}, tar.Header{Name: "a/b"})),
 		"long name":      zipped(tarOf(tar.Header{Name: strings.Repeat("a/", 600) + "a"})),
+		"long element":   zipped(tarOf(tar.Header{Name: strings.Repeat("a", 256) + "/a"})),
 		"many parents":   zipped(tarOf(many...)),
 		"large file":     zipped(tarOf(tar.Header{Name: "a", Size: BytesMax + 1})),
 		"endless":        bytes.Repeat(zipped(make([]byte, 1<<20)), 2000),

@@ -20,7 +20,7 @@ import (
 const (
 	retryPauseMin, retryPauseMax = 250 * time.Millisecond, 5 * time.Second
 
-	// A host may be unable to read its report, so it asks this often whether the bucket was recreated or restored.
+	// A host may be unable to read its report, so it asks this often whether the bucket was recreated, restored or purged.
 	epochInterval = 15 * time.Second
 )
 
@@ -118,7 +118,7 @@ func (r *Reporter) store(ctx context.Context, closing bool) error {
 		return err
 	}
 	e := &natskv.Entry{Key: r.export.key(), Value: value}
-	if b.History.ID != r.epoch {
+	if b.History.ID != r.epoch || r.stored != nil && b.Info.State.FirstSeq > r.revision { // The report may be lost.
 		r.stored, r.revision = nil, 0
 		if gettable != "" && subject.Scope(gettable).Matcher()(b.ReadSubject(e.Key)) { // An earlier process may have said the same.
 			if old, err := b.Latest(ctx, e.Key); err == nil && old.Exists() {

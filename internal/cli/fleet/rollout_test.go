@@ -223,11 +223,16 @@ func TestReportReturnsToARecreatedBucket(t *testing.T) {
 	s := newSite(t)
 	s.must(s.JS.DeleteKeyValue(s.ctx, "R"))
 	s.host("a")
-	for range effort.Pick(1, 2) { // The second time, the host is idle.
-		s.create("R")
-		s.expect(s.rollout(), "a applied", cli.ExitOK)
-		s.must(s.JS.DeleteKeyValue(s.ctx, "R"))
+	s.create("R")
+	s.expect(s.rollout(), "a applied", cli.ExitOK)
+	if testing.Short() { // An idle host takes epochInterval to notice a loss.
+		return
 	}
+	s.must(s.JS.DeleteKeyValue(s.ctx, "R"))
+	s.create("R")
+	s.expect(s.rollout(), "a applied", cli.ExitOK)
+	s.must(s.Request(s.ctx, "STREAM.PURGE.KV_R", nil, nil))
+	s.expect(s.rollout(), "a applied", cli.ExitOK)
 }
 
 func TestEachHostWritesOnceForAChange(t *testing.T) {

@@ -33,7 +33,7 @@ func (r *Rollout) Wait(ctx context.Context, limit time.Duration) (rows []Row, er
 			failover(err, false)
 		case len(failed) > 0:
 			return rows, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the change has failed on %s", nameHosts(failed)),
-				Hints: []string{"the logs of their exports have the output of --check and --exec"}}
+				Hints: []string{"the log of each export has the details"}}
 		case len(rows) > 0 && len(behind) == 0:
 			return rows, nil
 		case late && len(rows) == 0:
@@ -41,12 +41,22 @@ func (r *Rollout) Wait(ctx context.Context, limit time.Duration) (rows []Row, er
 				Hints: []string{"check the key, and that the exports have " + cli.Words("--report", r.Reports)}}
 		case late:
 			return rows, &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("no answer after %s from %s", limit, nameHosts(behind)),
-				Hints: []string{"to remove a retired host: cleat kv del " + cli.Words(r.Reports, behind[0]+".*")}}
+				Hints: r.retirementHints(rows)}
 		}
 		if !pause.Sleep(ctx) {
 			return rows, ctx.Err()
 		}
 	}
+}
+
+// retirementHints show how to remove the first pending export, in case it no longer runs.
+func (r *Rollout) retirementHints(rows []Row) []string {
+	i := slices.IndexFunc(rows, func(row Row) bool { return row.State == Pending })
+	if i < 0 {
+		return []string{"check that their exports run with " + cli.Words("--report", r.Reports) + ", and under these names"}
+	}
+	return []string{"if " + rows[i].Host + " is retired: cleat kv del " + cli.Words(r.Reports, rows[i].Host+".*"),
+		"if only this export is: cleat kv del " + cli.Words(r.Reports, *rows[i].Report)}
 }
 
 // checkExpiry refuses reports that expire, because a dead or idle host would drop out of the list.
