@@ -8,7 +8,6 @@ import (
 	"os"
 	"strings"
 
-	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -134,13 +133,6 @@ func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error
 		fmt.Fprintf(cli.Stderr, "cleat: warning: %s: skipped the invalid key %q\n", file, key)
 	}
 	return f, nil
-}
-
-// enclosingShape returns the shape above the prefix that covers the file's keys, or nil. existing are the keys that the
-// bucket has below the prefix.
-func (o *fileFlags) enclosingShape(ctx context.Context, search kvclient.ShapeSearch, existing keyfile.Keys) (jetstream.KeyValueEntry, error) {
-	search.Insist = o.Nested
-	return search.Enclosing(ctx, o.Prefix, existing)
 }
 
 // refused explains why the file that was read last is refused.

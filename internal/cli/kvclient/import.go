@@ -44,7 +44,7 @@ func Values(entries map[string]jetstream.KeyValueEntry) keyfile.Keys {
 // Temporary returns the sorted keys whose values end with a lease, a session, a lock or their own TTL.
 func Temporary(entries map[string]jetstream.KeyValueEntry) (keys []string) {
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
-		if e, ok := entries[key].(*Entry); ok && e.Operation() == jetstream.KeyValuePut && (e.Leased || e.TTL != "" && e.TTL != "never") {
+		if e, ok := entries[key].(*Entry); ok && e.Operation() == jetstream.KeyValuePut && e.temporary() {
 			keys = append(keys, key)
 		}
 	}
