@@ -76,3 +76,11 @@ func (h host) awaitPage(url, text string) {
 		return err
 	})
 }
+
+func requirePrograms(t *testing.T, programs ...string) {
+	for _, program := range programs {
+		if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") != "true" {
+			t.Skipf("SKIPPED: %s is missing; see scripts/deps.sh", program)
+		}
+	}
+}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -130,11 +129,7 @@ func (s *site) killLeaderDuring(line string) {
 }
 
 func TestServicesLoadOnlyGoodFiles(t *testing.T) {
-	for _, program := range []string{"prometheus", "promtool", "nginx"} {
-		if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") != "true" {
-			t.Skipf("SKIPPED: %s is missing; see scripts/deps.sh", program)
-		}
-	}
+	requirePrograms(t, "prometheus", "promtool", "nginx")
 	t.Parallel()
 	c := process.Start(t, process.Options{})
 	s := &site{host: host{t, c.Dir}, cluster: c}

@@ -26,23 +26,26 @@ func TestFileDelivery(t *testing.T) {
 			'ExecStart=prometheus --config.file /etc/prometheus/prometheus.yml --storage.tsdb.path /tmp/data' \
 			'[Install]' WantedBy=multi-user.target >/etc/systemd/system/prometheus.service
 		systemctl enable --now prometheus`)
-	s.run("ws", `echo 'global: {scrape_interval: 41s}' >prom.yml; cleat kv add fleet; cleat kv import fleet prom.yml --prefix prom --nested --force`)
+	s.run("ws", `echo 'global: {scrape_interval: 41s}' >prometheus.yml; cleat kv add fleet; cleat kv add rollout`)
 
 	section := s.section("files.md", "systemd")
 	s.run("ws", strings.ReplaceAll(commandBlock.FindStringSubmatch(section)[1], "web1", host))
 	unit := unitBlock.FindStringSubmatch(section)
-	s.must(os.WriteFile(s.shared("unit"), []byte(unit[2]), 0o644))
+	s.must(os.WriteFile(s.shared("unit"), []byte(strings.ReplaceAll(unit[2], "web1", host)), 0o644))
 	// The drop-in hides the workstation's files, which a real host lacks.
 	s.run(host, "unit="+unit[1]+`; cp /share/unit $unit; mkdir $unit.d; printf '[Service]\nInaccessiblePaths=/share\n' >$unit.d/test.conf
 		systemctl enable --now ${unit##*/}`)
 	const loaded = "curl -s localhost:9090/api/v1/status/config | grep "
 	s.await(host, loaded+"41s")
-	s.refused("cleat kv put fleet prom.global.scrape_interval 1s --context prod/contexts/fleet.json", "ermission")
+	const rollout = "cleat kv rollout fleet files.prometheus --reports rollout --wait 1m --hosts " + host
+	s.run("ws", rollout)
+	s.refused("cleat kv put fleet files.prometheus {} --context prod/contexts/"+host+".json", "ermission")
 
-	s.run("ws", "cleat kv put fleet prom.global.scrape_interval never")
+	s.run("ws", "cleat kv put fleet files.prometheus 'global: {scrape_interval: never}'")
+	s.refused(rollout, "failed on 1 host: "+host)
 	s.await(host, "journalctl --unit prometheus-config | grep 'not a valid duration'")
 	s.control("reboot", host)
 	s.await(host, loaded+"41s")
-	s.run("ws", "cleat kv put fleet prom.global.scrape_interval 42s")
+	s.run("ws", "cleat kv put fleet files.prometheus 'global: {scrape_interval: 42s}'; "+rollout)
 	s.await(host, loaded+"42s")
 }
