@@ -80,6 +80,10 @@ func (l *Lock) Context() context.Context { return l.ctx }
 func (l *Lock) Token() uint64 { return l.core.Token }
 
 // Fence makes a transaction in the lock's bucket commit only while the lock is held. Otherwise it fails with [ErrLost].
+//
+// After [ErrUnknownOutcome], the transaction may still be applied, but not after a later write of one of its keys. To
+// ensure that, it takes one more round trip if it writes keys that it has not read. If other clients keep changing those,
+// an unknown outcome ends the lock instead.
 func (l *Lock) Fence() UpdateOption {
 	return optionFunc(func(s *settings) { s.fences = append(s.fences, l) })
 }
