@@ -1,14 +1,12 @@
 #!/usr/bin/env bash
-# Lints, packs or tests the lock packages in clients/: clients.sh lint|pack|test. scripts/deps.sh installs the tools.
+# Lints, packs or tests the lock packages in clients/: clients.sh lint|pack|test [js|python]. scripts/deps.sh installs the tools.
 # The tests install each package in a temporary directory, and run it against the server CLEAT (default bin/cleat).
 set -euo pipefail
 cd "$(dirname "$0")/.."
-root=$PWD cleat=${CLEAT:-$PWD/bin/cleat} packages=$PWD/dist/clients work=$(mktemp -d) server=
-trap '[ -z "$server" ] || { kill "$server" && wait "$server"; } || true; rm -rf "$work"' EXIT
+root=$PWD cleat=${CLEAT:-$PWD/bin/cleat} packages=$PWD/dist/clients work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
 
 venv=$root/bin/venv/bin
-
-kv() { XDG_CONFIG_HOME=$work "$cleat" kv "$@" --user admin --password pw >/dev/null; }
 
 can_js() { [ -x clients/js/node_modules/.bin/tsc ]; }
 
@@ -45,7 +43,7 @@ test_js() (
   echo '{}' >package.json
   npm install --silent --offline --legacy-peer-deps --no-audit "$packages"/*.tgz
   ln -s "$root/clients/js/node_modules/@nats-io" node_modules/
-  node --test --test-reporter=spec lock.test.mjs
+  served js node --test --test-reporter=spec ./*.test.mjs
 )
 
 test_python() (
@@ -55,32 +53,46 @@ test_python() (
   "$venv/python3" -m pip install --quiet --root-user-action ignore --no-deps --no-index --target . "$packages"/*.whl
   for stamp in "$root"/bin/venv{,-other}/.cleat-requirements; do
     [ -e "$stamp" ] || continue
-    kv add py
-    "${stamp%/*}/bin/python3" -m unittest
-    kv del py --force
+    served py "${stamp%/*}/bin/python3" -m unittest
   done
 )
 
-serve() {
-  (cd "$work" && exec "$cleat" server -c "$root/clients/test-server.conf") >"$work/log" 2>&1 &
-  server=$!
+# start NAME TEXT runs a server with clients/test-NAME.conf in the current directory, until it is ready and has logged TEXT.
+start() {
+  "$cleat" server -c "$root/clients/test-$1.conf" >"$1.log" 2>&1 &
   for _ in $(seq 600); do
-    grep -qs 'Server is ready' "$work/log" && break
+    grep -qs "$2" "$1.log" && grep -qs 'Server is ready' "$1.log" && return
     sleep 0.1
   done
-  NATS_URL=nats://$(sed -n 's/.*client connections.*\(127\.0\.0\.1:[0-9]*\).*/\1/p' "$work/log")
-  [ "$NATS_URL" != nats:// ] || { cat "$work/log"; exit 1; }
-  export NATS_URL
-  kv add js
-  kv add expiring --ttl 1h --history 2
+  cat "$1.log"
+  return 1
 }
+
+# address NAME KIND prints the address at which a server listens for that kind of connection.
+address() { sed -n "s/.*$2 connections.*\(127\.0\.0\.1:[0-9]*\).*/\1/p" "$1.log"; }
+
+kv() { XDG_CONFIG_HOME=$work "$cleat" kv "$@" --user admin --password pw >/dev/null; }
+
+# served BUCKET COMMAND... runs a command with new servers: a hub at NATS_URL, and its leaf node at LEAF_URL.
+served() (
+  trap 'kill $(jobs -p) && wait' EXIT
+  cd "$(mktemp -d "$work/servers.XXXXXX")"
+  start server ''
+  HUB="\"nats://admin:pw@$(address server leafnode)\"" start leaf 'Leafnode connection created'
+  export NATS_URL=nats://$(address server client) LEAF_URL=nats://$(address leaf client)
+  kv add "$1"
+  kv add "$1" --server "$LEAF_URL"
+  kv add expiring --ttl 1h --history 2
+  cd "$OLDPWD"
+  "${@:2}"
+)
 
 case "${1:-}" in
 lint | pack) ;;
-test) packages=$work/packages && serve ;;
-*) echo "usage: $0 lint|pack|test" >&2 && exit 2 ;;
+test) packages=$work/packages ;;
+*) echo "usage: $0 lint|pack|test [js|python]" >&2 && exit 2 ;;
 esac
-for language in js python; do
+for language in ${2:-js python}; do
   if "can_$language"; then
     "${1}_$language"
   else

@@ -1,21 +1,9 @@
 // The lock requests of one contender; see "Lock requests" in cleat's docs/protocol.md.
-import type { NatsConnection } from "@nats-io/nats-core";
+import { type ApiReply, type Bucket, retryPause, temporary } from "./bucket.js";
+import { LockError, type LockErrorCode } from "./errors.js";
 
-/** The causes of a LockError. After "unknown", a write may or may not have been stored. */
-export type LockErrorCode = "invalid" | "unsupported" | "refused" | "occupied" | "timeout" | "lost" | "unknown";
-
-/** LockError is the error of every failed operation, and the reason of a lock's signal. */
-export class LockError extends Error {
-  override readonly name = "LockError";
-
-  constructor(readonly code: LockErrorCode, message: string) {
-    super(message);
-  }
-}
-
-/** Reply has the fields of all replies that this package reads. */
-export interface Reply {
-  error?: { code: number; err_code: number; description: string };
+/** Reply has the fields of all replies that a contender reads. */
+interface Reply extends ApiReply {
   state?: "held" | "waiting" | "busy" | "lost" | "released";
   reason?: string;
   token?: number;
@@ -33,30 +21,18 @@ export interface Grant {
   sent: number;
 }
 
-const noLeader = 10008;
 const unknownField = 10025;
 const cannotKeepLock = 20082;
 
 const nanosPerMs = 1e6;
 const firstTimeout = 2000;
-const retryPause = 200;
 
 export const now = (): number => performance.now();
 const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, retryPause));
-const temporary = ({ error }: Reply): boolean => error?.err_code === noLeader || error?.code === 408 || error?.code === 429;
-
-/** keySubject returns the subject of a key. It refuses names that would change the meaning of a subject. */
-export function keySubject(bucket: string, key: string): string {
-  if (typeof bucket !== "string" || typeof key !== "string" || !/^[-\w]+$/.test(bucket) || !/^[-/=\w]+(\.[-/=\w]+)*$/.test(key)) {
-    throw new LockError("invalid", `invalid bucket ${JSON.stringify(bucket)} or key ${JSON.stringify(key)}`);
-  }
-  return `$KV.${bucket}.${key}`;
-}
 
 /** Contender is one acquisition. Its id is never used again, so a delayed request cannot affect another. */
 export class Contender {
   readonly name: string;
-  readonly subject: string;
   /** obstacle says why the lock has not been acquired yet. */
   obstacle = "the server has not answered";
 
@@ -65,9 +41,9 @@ export class Contender {
   #joined = false;
   #unserved = 0; // acquires without a responder, although the bucket answered
 
-  constructor(readonly nc: NatsConnection, readonly bucket: string, readonly key: string, readonly ttl: number) {
-    this.name = `${bucket} > ${key}`;
-    this.subject = keySubject(bucket, key);
+  constructor(readonly bucket: Bucket, readonly key: string, readonly ttl: number) {
+    bucket.subject(key); // It refuses an invalid key.
+    this.name = `${bucket.name} > ${key}`;
   }
 
   /** acquire repeats its request, which keeps the place in the queue. It returns null if `once` finds the lock taken. */
@@ -79,7 +55,7 @@ export class Contender {
       signal.throwIfAborted();
       const sent = now();
       this.#unanswered++;
-      const reply = await this.#ask(`CLEAT.LOCK.ACQUIRE.${this.bucket}.${this.key}`, request, request.wait / nanosPerMs + timeout);
+      const reply = await this.#ask(`CLEAT.LOCK.ACQUIRE.${this.bucket.name}.${this.key}`, request, request.wait / nanosPerMs + timeout);
       if (!reply) {
         timeout = Math.min(2 * timeout, Math.max(this.ttl / 2, firstTimeout), 30_000);
         await this.#checkServer();
@@ -110,7 +86,7 @@ export class Contender {
 
   /** renew returns the contender's status, or undefined if that is not known. */
   async renew(): Promise<Reply | undefined> {
-    const reply = await this.#ask(`CLEAT.LOCK.RENEW.${this.bucket}`, { locks: [{ key: this.key, id: this.#id }] }, this.ttl);
+    const reply = await this.#ask(`CLEAT.LOCK.RENEW.${this.bucket.name}`, { locks: [{ key: this.key, id: this.#id }] }, this.ttl);
     return reply?.error?.code === 404 ? { state: "lost" } : reply?.locks?.[0];
   }
 
@@ -122,7 +98,7 @@ export class Contender {
     const end = now() + Math.max(this.ttl, final ? 60_000 : 0);
     for (let timeout = firstTimeout; now() < end; timeout = Math.min(2 * timeout, 10_000)) {
       const request = final ? { id: this.#id, final } : { id: this.#id };
-      const reply = await this.#ask(`CLEAT.LOCK.RELEASE.${this.bucket}.${this.key}`, request, timeout);
+      const reply = await this.#ask(`CLEAT.LOCK.RELEASE.${this.bucket.name}.${this.key}`, request, timeout);
       if (final && reply?.error?.err_code === unknownField) final = false; // The server runs cleat 0.6.
       else if (reply && !temporary(reply)) return !reply.error;
       else await pause();
@@ -133,10 +109,10 @@ export class Contender {
   /** ask returns undefined if there was no reply, and throws if there never will be one. */
   async #ask(subject: string, request: object, timeout: number): Promise<Reply | undefined> {
     try {
-      return (await this.nc.request(`$JS.API.${subject}`, JSON.stringify(request), { timeout })).json<Reply>();
+      return (await this.bucket.nc.request(this.bucket.api + subject, JSON.stringify(request), { timeout })).json<Reply>();
     } catch (error) {
-      if (this.nc.isClosed() || this.nc.isDraining()) throw this.#failure("refused", "the connection is closed");
-      if (/permissions violation|max_payload/i.test(String(error))) throw this.#failure("refused", String(error));
+      const refusal = this.bucket.refusal(error);
+      if (refusal) throw this.#failure("refused", refusal);
       this.obstacle = `the server has not answered (${String(error)})`;
       return undefined;
     }
@@ -146,7 +122,7 @@ export class Contender {
   async #checkServer(): Promise<void> {
     if (this.#joined) return;
     const noResponders = this.obstacle.includes("no responders");
-    const info = await this.#ask(`STREAM.INFO.KV_${this.bucket}`, {}, firstTimeout).catch(() => undefined);
+    const info = await this.#ask(`STREAM.INFO.KV_${this.bucket.name}`, {}, firstTimeout).catch(() => undefined);
     if (!info || temporary(info) || info.error?.code === 403) return; // A user can lock without this permission.
     this.#checkReply(info);
     if (noResponders) this.#unserved++; // Once proves nothing, because the server may have just started.

@@ -1,8 +1,12 @@
-// Distributed locks with fencing tokens on a cleat server.
-import { headers, type MsgHdrs, type NatsConnection } from "@nats-io/nats-core";
-import { Contender, type Grant, keySubject, LockError, now, type Reply } from "./contender.js";
+// Distributed locks with fencing tokens, and transactions, on a cleat server.
+import type { NatsConnection } from "@nats-io/nats-core";
+import { type Ack, actualRevision, Bucket, encode, incompleteBatch, type Step, wrongRevision } from "./bucket.js";
+import { Contender, type Grant, now } from "./contender.js";
+import { LockError, unlessAborted } from "./errors.js";
+import { guardedAttempts, Update, type UpdateOptions, type Work } from "./transaction.js";
 
-export { LockError, type LockErrorCode } from "./contender.js";
+export { LockError, type LockErrorCode } from "./errors.js";
+export type { Entry, Transaction, UpdateOptions } from "./transaction.js";
 export type { Lock };
 
 /** LockOptions describes an acquisition. Durations are in milliseconds. */
@@ -15,14 +19,18 @@ export interface LockOptions {
   signal?: AbortSignal;
   /** Names the holder in the key and in listings. */
   value?: string;
+  /** The JetStream domain of the bucket. By default, it is that of the server. */
+  domain?: string;
 }
 
 const timerMax = 2 ** 31 - 1; // A longer timer would fire at once.
-const wrongRevision = 10071;
-const incompleteBatch = 10176;
+const revisionsMax = 1024;
 
 /** A holder gives up after this part of the TTL, which leaves the rest for its work to stop. */
 const validPart = 0.75;
+
+/** releases has the reasons of those signals that a release has aborted, and not a loss. */
+const releases = new WeakSet<LockError>();
 
 /** Lock is a held lock. It renews itself until it is released or lost. */
 class Lock {
@@ -33,6 +41,8 @@ class Lock {
   readonly #lease: string;
   readonly #ended = new AbortController();
   readonly #renewals: ReturnType<typeof setInterval>;
+  readonly #revisions = new Map<string, number>(); // of recent puts, which saves the next put of a key one request
+  readonly #turns = new Map<string, Promise<unknown>>(); // the last pending put of each key, to keep them in order
   #expiry: ReturnType<typeof setTimeout> | undefined;
   #deadline = 0;
   #released: Promise<boolean> | undefined;
@@ -52,31 +62,36 @@ class Lock {
     return this.#ended.signal;
   }
 
-  /** put writes another key of the bucket only if the lock still has this token, and returns the new revision. */
+  /**
+   * put writes another key of the bucket only if the lock still has this token, and returns the new revision. After the
+   * code "unknown", the value may still be stored, but not after a later write of the key.
+   */
   async put(key: string, value: string | Uint8Array): Promise<number> {
-    const { nc, bucket, name, subject: lockSubject, ttl } = this.#contender;
-    const subject = keySubject(bucket, key);
-    if (subject === lockSubject) throw new LockError("invalid", `cannot write ${key}: it is the lock's own key; keep data in another`);
-    this.signal.throwIfAborted();
-    const batch = crypto.randomUUID();
-    const check = batchHeaders(batch, 1, { "Nats-Expected-Stream": "cleat.check", "Nats-Expected-Last-Subject-Sequence": `${this.token}` });
-    const commit = batchHeaders(batch, 2, { "Nats-Batch-Commit": "1" });
-    let reply: Reply & { seq: number };
+    this.#contender.bucket.subject(key); // It refuses an invalid key.
+    if (key === this.#contender.key) throw new LockError("invalid", `cannot write ${key}: it is the lock's own key; keep data in another`);
+    const write: Step = { operation: "put", key, value: encode(value ?? "") };
+    const send = () => this.#put(write);
+    const turn = this.#turns.get(key)?.then(send, send) ?? send();
+    this.#turns.set(key, turn);
     try {
-      nc.publish(lockSubject, "", { headers: check });
-      reply = (await unlessAborted(nc.request(subject, value, { headers: commit, timeout: Math.min(ttl, 30_000) }), this.signal)).json();
-    } catch (error) {
-      throw new LockError("unknown", `the write of ${key} was not confirmed: ${String(error)}`);
+      return await turn;
+    } finally {
+      if (this.#turns.get(key) === turn) this.#turns.delete(key);
     }
-    if (reply.error?.err_code === wrongRevision) {
-      this.#end("its key was changed");
-      this.signal.throwIfAborted();
-    }
-    if (reply.error?.err_code === incompleteBatch) {
-      throw new LockError("refused", `cannot write ${key}: the token check was lost, or the user may not read ${name}`);
-    }
-    if (reply.error) throw new LockError("refused", `cannot write ${key}: ${reply.error.description}`);
-    return reply.seq;
+  }
+
+  /** update is like the function update, but commits only if the lock still has this token. Otherwise it throws the loss. */
+  update<T>(work: Work<T>, options: UpdateOptions = {}): Promise<T> {
+    const signal = options.signal ? AbortSignal.any([options.signal, this.signal]) : this.signal;
+    return new Update(this.#contender.bucket, {
+      key: this.#contender.key,
+      requireHeld: (revision = 0) => {
+        // A lower revision may be a stale read. If not, the next renewal finds out.
+        if (revision > this.token) this.#end("its key was changed");
+        this.signal.throwIfAborted();
+      },
+      commit: (steps, timeout, stop) => this.#commit(steps, timeout, stop),
+    }).run(work, { ...options, signal });
   }
 
   /**
@@ -84,9 +99,55 @@ class Lock {
    * server has not confirmed within five seconds, and then keeps trying in the background.
    */
   release(): Promise<boolean> {
-    this.#end("it was released");
+    if (!this.signal.aborted) {
+      this.#end("it was released");
+      releases.add(this.signal.reason as LockError);
+    }
     this.#released ??= releaseWithin(this.#contender, 5000);
     return this.#released;
+  }
+
+  async #put(write: Step): Promise<number> {
+    const { key } = write;
+    const { error, seq } = await this.#putGuarded(write);
+    if (error?.err_code === wrongRevision) {
+      this.#end("its key was changed");
+      this.signal.throwIfAborted();
+    }
+    if (error?.err_code === incompleteBatch) {
+      throw new LockError("refused", `cannot write ${key}: the token check was lost, or the user may not read ${this.#contender.name}`);
+    }
+    if (error) throw new LockError("refused", `cannot write ${key}: ${error.description}`);
+    if (this.#revisions.size >= revisionsMax) this.#revisions.clear();
+    this.#revisions.set(key, seq);
+    return seq;
+  }
+
+  /**
+   * putGuarded sends a put that expects the key's revision. A refusal names the revision, so this needs no read access.
+   * The refusal could also be about the token. The last attempt expects nothing else, and so settles that.
+   */
+  async #putGuarded(write: Step): Promise<Ack> {
+    let revision: number | undefined = this.#revisions.get(write.key) ?? 0;
+    for (let attempts = 1; ; attempts++) {
+      const reply = await this.#commit([{ ...write, revision }], Math.min(this.#contender.ttl, 30_000), this.signal);
+      if (reply.error?.err_code !== wrongRevision || revision === undefined) return reply;
+      revision = attempts < guardedAttempts ? actualRevision(reply) : undefined;
+    }
+  }
+
+  /** commit sends a batch that is stored only if the lock still has this token. */
+  async #commit(steps: Step[], timeout: number, signal: AbortSignal): Promise<Ack> {
+    this.signal.throwIfAborted();
+    signal.throwIfAborted();
+    const { bucket, key } = this.#contender;
+    try {
+      return await bucket.commit([{ operation: "fence", key, revision: this.token }, ...steps], timeout, signal);
+    } catch (error) {
+      // The batch may still arrive. Only the end of this token keeps such a write from undoing a later one.
+      if (steps.some(({ revision }) => revision === undefined)) this.#end("a write with an unknown outcome could undo later writes");
+      throw error;
+    }
   }
 
   async #renew(): Promise<void> {
@@ -120,7 +181,10 @@ class Lock {
   }
 }
 
-/** withLock runs work under a lock, and releases it afterwards. It throws if the lock was lost before the work ended. */
+/**
+ * withLock runs work under a lock, and releases it afterwards. If the lock was lost before the work ended, it throws the
+ * loss, whose cause is any other error of the work.
+ */
 export async function withLock<T>(
   nc: NatsConnection, bucket: string, key: string, work: (lock: Lock) => T | Promise<T>, options: LockOptions = {},
 ): Promise<T> {
@@ -129,6 +193,12 @@ export async function withLock<T>(
     const result = await work(held);
     held.signal.throwIfAborted();
     return result;
+  } catch (error) {
+    const loss = held.signal.reason as LockError | undefined;
+    // The error of work that has released the lock itself is not caused by a loss.
+    if (!loss || releases.has(loss)) throw error;
+    if (!causedBy(error, loss)) loss.cause = error;
+    throw loss;
   } finally {
     await held.release();
   }
@@ -144,6 +214,17 @@ export function tryLock(nc: NatsConnection, bucket: string, key: string, options
   return acquire(nc, bucket, key, options, true);
 }
 
+/**
+ * update runs work, commits its writes atomically if no key that it has read has changed, and returns its result. After a
+ * conflict or an outage, the work runs again. An unconfirmed commit is never repeated, and throws the code "unknown". After
+ * any other error, nothing was written.
+ */
+export async function update<T>(
+  nc: NatsConnection, bucket: string, work: Work<T>, options: UpdateOptions & Pick<LockOptions, "domain"> = {},
+): Promise<T> {
+  return new Update(new Bucket(nc, bucket, options.domain)).run(work, options);
+}
+
 async function acquire(nc: NatsConnection, bucket: string, key: string, options: LockOptions, once: boolean): Promise<Lock | null> {
   const { ttl = 10_000, timeout = once ? ttl : Infinity, value = "", signal } = options;
   if (!(ttl >= 1000 && ttl <= timerMax && ttl % 1000 === 0)) {
@@ -152,7 +233,7 @@ async function acquire(nc: NatsConnection, bucket: string, key: string, options:
   if (!(timeout > 0 && (timeout <= timerMax || timeout === Infinity))) {
     throw new LockError("invalid", `invalid timeout ${timeout}: use milliseconds, above 0 and up to 24 days, or call tryLock`);
   }
-  const contender = new Contender(nc, bucket, key, ttl);
+  const contender = new Contender(new Bucket(nc, bucket, options.domain), key, ttl);
   const deadline = new AbortController();
   const giveUp = () => deadline.abort(new LockError("timeout", `cannot lock ${contender.name} within ${timeout} ms: ${contender.obstacle}`));
   const timer = timeout === Infinity ? undefined : setTimeout(giveUp, timeout);
@@ -167,24 +248,12 @@ async function acquire(nc: NatsConnection, bucket: string, key: string, options:
   }
 }
 
+/** causedBy reports whether an error is the loss, or wraps it as an AbortError does. */
+function causedBy(error: unknown, loss: LockError): boolean {
+  return error === loss || (error instanceof Error && error.cause === loss);
+}
+
 /** releaseWithin stops waiting after a time, but leaves the release running. */
 function releaseWithin(contender: Contender, wait: number): Promise<boolean> {
   return unlessAborted(contender.release(), AbortSignal.timeout(wait)).catch(() => false);
-}
-
-function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
-  return new Promise((resolve, reject) => {
-    const abort = () => reject(signal.reason);
-    if (signal.aborted) abort();
-    signal.addEventListener("abort", abort);
-    void promise.then(resolve, reject).finally(() => signal.removeEventListener("abort", abort));
-  });
-}
-
-function batchHeaders(batch: string, sequence: number, fields: Record<string, string>): MsgHdrs {
-  const all = headers();
-  all.set("Nats-Batch-Id", batch);
-  all.set("Nats-Batch-Sequence", `${sequence}`);
-  for (const [name, text] of Object.entries(fields)) all.set(name, text);
-  return all;
 }

@@ -2,16 +2,12 @@
 
 import asyncio
 import json
-import os
 import sys
 import time
-import unittest
 
-from connection import connect
+from support import LONG, ServerTest
 
 from cleat_lock import KeyOccupied, LockBusy, LockError, LockLost, LockTimeout, LockUnsupported, lock, try_lock
-
-LONG = 3600  # No test can pass because such a lock expires.
 
 
 def setUpModule():
@@ -37,22 +33,7 @@ async def hold(manager, seconds=0):
         await asyncio.sleep(seconds)
 
 
-class LockTest(unittest.IsolatedAsyncioTestCase):
-    async def asyncSetUp(self):
-        asyncio.get_running_loop().set_debug(False)
-        self.nc = await self.login("app")
-
-    async def login(self, user):
-        nc = await connect([os.environ["NATS_URL"]], user=user, password="pw")
-        self.addAsyncCleanup(nc.close)
-        return nc
-
-    async def get(self, key):
-        return (await self.nc.request(f"$JS.API.DIRECT.GET.KV_py.$KV.py.{key}", b"", timeout=10)).data
-
-    async def assert_free(self, key):
-        await hold(lock(self.nc, "py", key, timeout=10))
-
+class LockTest(ServerTest):
     async def test_exclusion_and_tokens(self):
         tokens = []
 

@@ -1,8 +1,9 @@
-"""Distributed locks with fencing tokens on a cleat server."""
+"""Distributed locks with fencing tokens, and transactions, on a cleat server."""
 
-from ._contender import Connection
+from ._bucket import Connection
 from ._errors import KeyOccupied, LockBusy, LockError, LockLost, LockTimeout, LockUnsupported, OutcomeUnknown
 from ._lock import Lock, lock, try_lock
+from ._transaction import Transaction, update
 
 __all__ = [
     "Connection",
@@ -14,6 +15,8 @@ __all__ = [
     "LockTimeout",
     "LockUnsupported",
     "OutcomeUnknown",
+    "Transaction",
     "lock",
     "try_lock",
+    "update",
 ]

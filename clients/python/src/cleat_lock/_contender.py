@@ -2,36 +2,23 @@
 
 import asyncio
 import json
-import re
 import uuid
 from collections.abc import Coroutine
 from contextlib import suppress
 from time import monotonic
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
+from ._bucket import NO_BUCKET, RETRY_PAUSE, Bucket, Reply, error_code, reply_to, temporary
 from ._errors import KeyOccupied, LockBusy, LockError, LockTimeout, LockUnsupported
 
-NO_LEADER = 10008
 UNKNOWN_FIELD = 10025
-NO_BUCKET = 10059
 CANNOT_KEEP_LOCK = 20082
 
 NANOSECONDS = 10**9
 FIRST_TIMEOUT = 2.0
-RETRY_PAUSE = 0.2
 
-Reply = dict[str, Any]
-
-
-class Connection(Protocol):
-    """The part of nats-py's client that a lock uses."""
-
-    @property
-    def is_closed(self) -> bool: ...
-    @property
-    def last_error(self) -> Exception | None: ...
-    async def publish(self, subject: str, payload: bytes, *, headers: dict[str, str]) -> None: ...
-    async def request(self, subject: str, payload: bytes, *, timeout: float, headers: Any = None) -> Any: ...
+# The event loop keeps only weak references to tasks.
+_background: set[asyncio.Task[None]] = set()
 
 
 class Grant(NamedTuple):
@@ -42,34 +29,20 @@ class Grant(NamedTuple):
     sent: float
 
 
-def key_subject(bucket: str, key: str) -> str:
-    """Return the subject of a key. Refuse names that would change the meaning of a subject."""
-    if not re.fullmatch(r"[-\w]+", bucket, re.ASCII) or not re.fullmatch(r"[-/=\w]+(\.[-/=\w]+)*", key, re.ASCII):
-        raise ValueError(f"invalid bucket {bucket!r} or key {key!r}")
-    return f"$KV.{bucket}.{key}"
-
-
-async def reply_to(request: Coroutine[Any, Any, Any]) -> Reply:
-    """Await a request in its own task, because on Python 3.11 it drops a cancellation that arrives with its reply."""
-    (message,) = await asyncio.gather(request)
-    return dict(json.loads(message.data))
-
-
-def error_code(reply: Reply) -> int:
-    return int(reply.get("error", {}).get("err_code", 0))
-
-
-def temporary(reply: Reply) -> bool:
-    return error_code(reply) == NO_LEADER or reply.get("error", {}).get("code") in (408, 429)
+def spawn(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    task = asyncio.create_task(work)
+    _background.add(task)
+    task.add_done_callback(_background.discard)
+    return task
 
 
 class Contender:
     """One acquisition. Its id is never used again, so a delayed request cannot affect another."""
 
-    def __init__(self, nc: Connection, bucket: str, key: str, ttl: float) -> None:
-        self.nc, self.bucket, self.key, self.ttl = nc, bucket, key, ttl
-        self.name = f"{bucket} > {key}"
-        self.subject = key_subject(bucket, key)
+    def __init__(self, bucket: Bucket, key: str, ttl: float) -> None:
+        bucket.subject(key)  # It refuses an invalid key.
+        self.bucket, self.key, self.ttl = bucket, key, ttl
+        self.name = f"{bucket.name} > {key}"
         self.obstacle = "the server has not answered"  # why the lock has not been acquired yet
         self._id = uuid.uuid4().hex
         self._unanswered = 0  # acquires that may still reach the server
@@ -83,7 +56,7 @@ class Contender:
         while True:
             sent = monotonic()
             self._unanswered += 1
-            reply = await self._ask(f"CLEAT.LOCK.ACQUIRE.{self.bucket}.{self.key}", request, wait + timeout)
+            reply = await self._ask(f"CLEAT.LOCK.ACQUIRE.{self.bucket.name}.{self.key}", request, wait + timeout)
             if not reply:
                 timeout = min(2 * timeout, max(self.ttl / 2, FIRST_TIMEOUT), 30)
                 await self._check_server()
@@ -115,7 +88,7 @@ class Contender:
     async def renew(self) -> Reply:
         """Return the contender's status, which is empty if it is not known."""
         request = {"locks": [{"key": self.key, "id": self._id}]}
-        reply = await self._ask(f"CLEAT.LOCK.RENEW.{self.bucket}", request, self.ttl)
+        reply = await self._ask(f"CLEAT.LOCK.RENEW.{self.bucket.name}", request, self.ttl)
         return {"state": "lost"} if error_code(reply) == NO_BUCKET else reply.get("locks", [{}])[0]
 
     async def release(self) -> None:
@@ -128,7 +101,7 @@ class Contender:
         with suppress(LockError):  # The connection is closed or denied, so the lease expires.
             while monotonic() < end:
                 request = {"id": self._id, "final": True} if final else {"id": self._id}
-                reply = await self._ask(f"CLEAT.LOCK.RELEASE.{self.bucket}.{self.key}", request, timeout)
+                reply = await self._ask(f"CLEAT.LOCK.RELEASE.{self.bucket.name}.{self.key}", request, timeout)
                 if final and error_code(reply) == UNKNOWN_FIELD:  # The server runs cleat 0.6.
                     final = False
                 elif reply and not temporary(reply):
@@ -139,16 +112,13 @@ class Contender:
 
     async def _ask(self, subject: str, request: object, timeout: float) -> Reply:
         """Return an empty reply if there was none, and raise LockError if there never will be one."""
-        earlier = self.nc.last_error
+        nc, subject = self.bucket.nc, self.bucket.api + subject
+        earlier = nc.last_error
         try:
-            return await reply_to(self.nc.request(f"$JS.API.{subject}", json.dumps(request).encode(), timeout=timeout))
+            return await reply_to(nc.request(subject, json.dumps(request).encode(), timeout=timeout))
         except Exception as error:
-            if self.nc.is_closed:
-                raise self._failure(LockError, "the connection is closed") from error
-            # nats-py lets a denied request time out, and reports the denial on the connection.
-            latest = self.nc.last_error
-            if latest is not earlier and f'publish to "$js.api.{subject.lower()}"' in str(latest).lower():
-                raise self._failure(LockError, str(latest)) from error
+            if refusal := self.bucket.refusal(subject, earlier):
+                raise self._failure(LockError, refusal) from error
             self.obstacle = f"the server has not answered ({str(error) or type(error).__name__})"
             return {}
 
@@ -159,7 +129,7 @@ class Contender:
         no_responders = "no responders" in self.obstacle
         info: Reply = {}
         with suppress(LockError):  # A user can lock without this permission.
-            info = await self._ask(f"STREAM.INFO.KV_{self.bucket}", {}, FIRST_TIMEOUT)
+            info = await self._ask(f"STREAM.INFO.KV_{self.bucket.name}", {}, FIRST_TIMEOUT)
         if not info or temporary(info) or info.get("error", {}).get("code") == 403:
             return
         self._check_reply(info)

@@ -2,7 +2,7 @@
 
 
 class LockError(Exception):
-    """A lock or a fenced write has failed."""
+    """A lock, a fenced write or a transaction has failed."""
 
 
 class LockBusy(LockError):
@@ -10,7 +10,7 @@ class LockBusy(LockError):
 
 
 class LockTimeout(LockError, TimeoutError):
-    """The lock was not acquired in time."""
+    """The lock was not acquired in time, or the transaction ran out of time and wrote nothing."""
 
 
 class LockLost(LockError):
@@ -18,7 +18,7 @@ class LockLost(LockError):
 
 
 class LockUnsupported(LockError):
-    """The server or the bucket cannot keep this lock."""
+    """The server or the bucket cannot keep this lock, or has no transactions."""
 
 
 class KeyOccupied(LockError):
@@ -26,4 +26,4 @@ class KeyOccupied(LockError):
 
 
 class OutcomeUnknown(LockError):
-    """A fenced write was not confirmed, and may have been stored."""
+    """A fenced write or a transaction was not confirmed, and may have been stored."""

@@ -1,24 +1,30 @@
 """A held lock, and the context managers that acquire and release it."""
 
 import asyncio
-import uuid
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from time import monotonic
-from typing import Any
+from types import FrameType
+from weakref import WeakValueDictionary
 
-from ._contender import Connection, Contender, Grant, error_code, key_subject, reply_to
-from ._errors import LockError, LockLost, LockTimeout, OutcomeUnknown
+from ._bucket import (
+    INCOMPLETE_BATCH,
+    WRONG_REVISION,
+    Bucket,
+    Connection,
+    Reply,
+    Step,
+    actual_revision,
+    encode,
+    error_code,
+)
+from ._contender import Contender, Grant, spawn
+from ._errors import LockError, LockLost, LockTimeout
+from ._hold import Hold
+from ._threads import BlockThreads, ended_within
+from ._transaction import GUARDED_ATTEMPTS, T, Transaction, Update
 
-WRONG_REVISION = 10071
-INCOMPLETE_BATCH = 10176
 VALUE_BYTES_MAX = 4096
-
-# A holder gives up after this part of the TTL, which leaves the rest for its work to stop.
-VALID_PART = 0.75
-
-# The event loop keeps only weak references to tasks.
-_background: set[asyncio.Task[None]] = set()
+REVISIONS_MAX = 1024
 
 
 class Lock:
@@ -27,120 +33,92 @@ class Lock:
     def __init__(self, contender: Contender, grant: Grant) -> None:
         self.token = grant.token
         self._contender = contender
-        self._lease = grant.lease
-        self._deadline = grant.sent + VALID_PART * contender.ttl
-        self._cause = "no renewal was confirmed in time"
-        self._scope = asyncio.timeout(self._deadline - monotonic())  # cancels the holder's block
+        self._threads = BlockThreads()
+        self._hold = Hold(contender, grant)
+        self._revisions: dict[str, int] = {}  # of recent puts, which saves the next put of a key one request
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # keep the puts of a key in order
 
     @property
     def held(self) -> bool:
         """Whether work may continue. Threads and code that does not await must check it, as nothing cancels them."""
-        return monotonic() < self._deadline and not self._scope.expired()
+        self._threads.include_caller()  # First, so that a release knows of every thread that has seen True.
+        return self._hold.held
 
     async def put(self, key: str, value: bytes | str) -> int:
-        """Write another key of the bucket only if the lock still has this token, and return the new revision."""
-        c = self._contender
-        subject = key_subject(c.bucket, key)
-        if subject == c.subject:
+        """Write another key of the bucket only if the lock still has this token, and return the new revision.
+
+        After OutcomeUnknown or a cancellation, the value may still be stored, but not after a later write of the key.
+        """
+        self._contender.bucket.subject(key)  # It refuses an invalid key.
+        if key == self._contender.key:
             raise ValueError(f"cannot write {key}: it is the lock's own key; keep data in another")
-        if not self.held:
-            raise self._loss()
-        data = value.encode() if isinstance(value, str) else value
-        batch = uuid.uuid4().hex
-        check = {
-            "Nats-Batch-Id": batch,
-            "Nats-Batch-Sequence": "1",
-            "Nats-Expected-Stream": "cleat.check",
-            "Nats-Expected-Last-Subject-Sequence": str(self.token),
-        }
-        commit = {"Nats-Batch-Id": batch, "Nats-Batch-Sequence": "2", "Nats-Batch-Commit": "1"}
-
-        # One task sends both messages, because the server limits the batches that are open at the same time.
-        async def send() -> object:
-            await c.nc.publish(c.subject, b"", headers=check)
-            return await c.nc.request(subject, data, timeout=min(c.ttl, 30), headers=commit)
-
-        try:
-            reply = await reply_to(send())
-        except Exception as error:
-            raise OutcomeUnknown(f"the write of {key} was not confirmed: {error!r}") from error
+        write = Step("put", key, value=encode(value))
+        async with self._turns.setdefault(key, asyncio.Lock()):
+            reply = await self._put_guarded(write)
         if error_code(reply) == WRONG_REVISION:
-            self._lose("its key was changed")
-            raise self._loss()
+            self._hold.lose("its key was changed")
+            raise self._hold.loss()
         if error_code(reply) == INCOMPLETE_BATCH:
-            raise LockError(f"cannot write {key}: the token check was lost, or the user may not read {c.name}")
+            cause = f"the token check was lost, or the user may not read {self._contender.name}"
+            raise LockError(f"cannot write {key}: {cause}")
         if "error" in reply:
             raise LockError(f"cannot write {key}: {reply['error']['description']}")
+        if len(self._revisions) >= REVISIONS_MAX:
+            self._revisions.clear()
+        self._revisions[key] = reply["seq"]
         return int(reply["seq"])
 
-    @asynccontextmanager
-    async def _holding(self) -> AsyncIterator[None]:
-        renewals = _spawn(self._keep_renewing())
-        try:
-            async with self._scope:
-                yield
-            if not self.held:  # The block has ignored its cancellation, or has blocked the event loop.
-                raise self._loss()
-        except TimeoutError as error:
-            if self._scope.expired():
-                raise self._loss() from error
-            raise
-        finally:
-            self._deadline, self._cause = 0, "it was released"
-            renewals.cancel()
+    async def update(self, work: Callable[[Transaction], Awaitable[T]], *, timeout: float | None = None) -> T:
+        """Like the function `update`, but commit only if the lock still has this token. Otherwise raise LockLost."""
+        return await Update(self._contender.bucket, self._hold, timeout).run(work)
 
-    async def _keep_renewing(self) -> None:
-        # Renewals overlap, so that a slow or lost reply does not delay the next one.
-        async with asyncio.TaskGroup() as renewals:
-            while True:
-                await asyncio.sleep(min(self._contender.ttl / 10, 5))
-                if not self.held:
-                    return
-                renewals.create_task(self._renew())
+    async def _put_guarded(self, write: Step) -> Reply:
+        """Send a put that expects the key's revision. A refusal names the revision, so this needs no read access.
 
-    async def _renew(self) -> None:
-        sent = monotonic()  # The TTL counts from here, because the reply may be delayed.
-        try:
-            status = await self._contender.renew()
-        except LockError as error:
-            self._lose(str(error))
-            return
-        if not status or not self.held:
-            return
-        if status.get("token") == self.token and status.get("lease") == self._lease:
-            self._set_deadline(max(self._deadline, sent + VALID_PART * self._contender.ttl))
-        else:
-            self._lose("its key was changed, or its lease was ended")
-
-    def _set_deadline(self, deadline: float) -> None:
-        self._deadline = deadline
-        self._scope.reschedule(asyncio.get_running_loop().time() + deadline - monotonic())
-
-    def _lose(self, cause: str) -> None:
-        if self.held:
-            self._cause = cause
-            self._set_deadline(0)
-
-    def _loss(self) -> LockLost:
-        return LockLost(f"{self._contender.name} is no longer held: {self._cause}")
+        The refusal could also be about the token. The last attempt expects nothing else, and so settles that.
+        """
+        revision: int | None = self._revisions.get(write.key, 0)
+        attempts = 0
+        while True:
+            reply = await self._hold.commit([write._replace(revision=revision)], min(self._contender.ttl, 30))
+            if error_code(reply) != WRONG_REVISION or revision is None:
+                return reply
+            attempts += 1
+            revision = actual_revision(reply) if attempts < GUARDED_ATTEMPTS else None
 
 
 def lock(
-    nc: Connection, bucket: str, key: str, *, ttl: float = 10, timeout: float | None = None, value: str = ""
+    nc: Connection,
+    bucket: str,
+    key: str,
+    *,
+    ttl: float = 10,
+    timeout: float | None = None,
+    value: str = "",
+    domain: str | None = None,
 ) -> AbstractAsyncContextManager[Lock]:
     """Wait for a lock, in order of arrival, and hold it during an `async with` block.
 
     A loss cancels the block before the lock can expire, and raises LockLost. Others take over `ttl` seconds after the
-    last renewal. After `timeout` seconds, the wait raises LockTimeout. `value` names the holder in listings.
+    last renewal. After `timeout` seconds, the wait raises LockTimeout. `value` names the holder in listings. `domain`
+    is the JetStream domain of the bucket.
     """
-    return _locked(Contender(nc, bucket, key, ttl), timeout, value, once=False)
+    return _locked(Contender(Bucket(nc, bucket, domain), key, ttl), timeout, value, once=False)
 
 
 def try_lock(
-    nc: Connection, bucket: str, key: str, *, ttl: float = 10, timeout: float | None = None, value: str = ""
+    nc: Connection,
+    bucket: str,
+    key: str,
+    *,
+    ttl: float = 10,
+    timeout: float | None = None,
+    value: str = "",
+    domain: str | None = None,
 ) -> AbstractAsyncContextManager[Lock]:
     """Like lock, but raise LockBusy if the lock is taken. By default, wait one TTL for the server's answer."""
-    return _locked(Contender(nc, bucket, key, ttl), ttl if timeout is None else timeout, value, once=True)
+    contender = Contender(Bucket(nc, bucket, domain), key, ttl)
+    return _locked(contender, ttl if timeout is None else timeout, value, once=True)
 
 
 @asynccontextmanager
@@ -152,13 +130,25 @@ async def _locked(contender: Contender, timeout: float | None, value: str, once:
     if len(value.encode()) > VALUE_BYTES_MAX:
         raise ValueError(f"the value of a lock has at most {VALUE_BYTES_MAX} bytes")
     held = None
+    threads: set[FrameType] = set()
     try:
         held = Lock(contender, await _acquire(contender, timeout, value, once))
-        async with held._holding():
+        async with held._hold.block():
             yield held
+    except BaseException as error:
+        # An interrupted block has had no chance to wait for its threads.
+        if held and (isinstance(error, LockLost | TimeoutError) or not isinstance(error, Exception)):
+            threads = held._threads.running()
+        raise
     finally:
         # The release has its own task, so it continues after this wait, and after a cancellation.
-        await asyncio.wait([_spawn(contender.release())], timeout=5 if held else 0.5)
+        await asyncio.wait([spawn(_release(contender, threads))], timeout=5 if held else 0.5)
+
+
+async def _release(contender: Contender, threads: set[FrameType]) -> None:
+    """Release once the threads have ended. If they take longer than the TTL, the lock has expired."""
+    if await ended_within(threads, contender.ttl):
+        await contender.release()
 
 
 async def _acquire(contender: Contender, timeout: float | None, value: str, once: bool) -> Grant:
@@ -169,10 +159,3 @@ async def _acquire(contender: Contender, timeout: float | None, value: str, once
         if scope.expired():
             raise LockTimeout(f"cannot lock {contender.name} within {timeout} s: {contender.obstacle}") from None
         raise
-
-
-def _spawn(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    task = asyncio.create_task(work)
-    _background.add(task)
-    task.add_done_callback(_background.discard)
-    return task

@@ -1,0 +1,231 @@
+"""Optimistic transactions: read, compute, and commit only if nothing that was read has changed."""
+
+import asyncio
+import itertools
+import random
+from collections.abc import Awaitable, Callable, Iterable
+from time import monotonic
+from typing import Protocol, TypeVar
+
+from nats.errors import NoRespondersError
+
+from ._bucket import (
+    INCOMPLETE_BATCH,
+    RETRY_PAUSE,
+    WRONG_REVISION,
+    Bucket,
+    Connection,
+    Entry,
+    Reading,
+    Reply,
+    Step,
+    Unavailable,
+    encode,
+    error_code,
+    temporary,
+)
+from ._errors import LockError, LockTimeout, OutcomeUnknown
+
+T = TypeVar("T")
+
+COMMIT_TIMEOUT = 10.0
+
+# A fenced write expects its key's revision, so that a delayed copy cannot undo a later write. After this many attempts
+# it goes without, because other writers of the key could starve it.
+GUARDED_ATTEMPTS = 4
+
+# A batch is incomplete after a reconnect, but also if one of its messages is denied.
+INCOMPLETE_BATCHES_MAX = 3
+
+# The longest pause after a conflict doubles, and then starts over. If it stayed at its maximum, the caller that has
+# waited longest would get the fewest attempts.
+BACKOFF_MIN, BACKOFF_STEPS = 0.002, 8
+
+
+class Fence(Protocol):
+    """The lock under which a transaction commits."""
+
+    @property
+    def key(self) -> str: ...
+    def require_held(self, revision: int = 0) -> None: ...
+    async def commit(self, steps: list[Step], timeout: float) -> Reply: ...
+
+
+class Conflict(Exception):
+    """A key has changed since it was read."""
+
+
+class Transaction:
+    """One run of the function that `update` calls. If a method fails, the run fails, even if the function goes on."""
+
+    def __init__(self, bucket: Bucket, reading: Reading, fence: Fence | None) -> None:
+        self._bucket, self._reading, self._fence = bucket, reading, fence
+        self._prefetched: dict[str, Entry] = {}
+        self._reads: dict[str, Entry] = {}
+        self._writes: dict[str, Step] = {}
+        self._failure: Exception | None = None
+        self._ended = False
+
+    async def get(self, key: str) -> bytes | None:
+        """Return a key's value, including this transaction's own writes, or None. The key must not change meanwhile."""
+        self._admit(key, writing=False)
+        if write := self._writes.get(key):
+            return write.value if write.operation == "put" else None
+        if key not in self._reads:
+            try:
+                entry = self._prefetched.get(key) or await self._bucket.get(key, self._reading.direct)
+            except Exception as error:
+                self._failure = self._failure or error
+                raise
+            self._reads.setdefault(key, entry)  # Concurrent gets of a key must agree.
+        return self._reads[key].value
+
+    def put(self, key: str, value: bytes | str) -> None:
+        """Set a key's value when the transaction commits."""
+        self._admit(key, writing=True)
+        try:
+            self._writes[key] = Step("put", key, value=encode(value))
+        except (TypeError, ValueError) as error:
+            self._failure = self._failure or error
+            raise
+
+    def delete(self, key: str) -> None:
+        """Delete a key when the transaction commits."""
+        self._admit(key, writing=True)
+        self._writes[key] = Step("delete", key)
+
+    def _admit(self, key: str, writing: bool) -> None:
+        try:
+            if self._ended:
+                raise ValueError("a transaction was used after its function had returned")
+            self._bucket.subject(key)
+            if writing and self._fence and key == self._fence.key:
+                raise ValueError(f"cannot write {key}: it is the lock's own key; keep data in another")
+        except (TypeError, ValueError) as error:
+            self._failure = self._failure or error
+            raise
+
+    async def _fetch(self, keys: Iterable[str]) -> dict[str, Entry]:
+        keys = list(keys)
+        entries = await asyncio.gather(*(self._bucket.get(key, self._reading.direct) for key in keys))
+        return dict(zip(keys, entries, strict=True))
+
+    async def _validate(self) -> None:
+        """Read the keys again. If none has changed, all had their values together at the time of the last read."""
+        reads = dict(self._reads)
+        if len(reads) < 2 and not self._fence:
+            return
+        latest = await self._fetch(reads.keys() | ({self._fence.key} if self._fence else set()))
+        if self._fence:
+            self._fence.require_held(latest[self._fence.key].revision)
+        if any(latest[key].revision != entry.revision for key, entry in reads.items()):
+            raise Conflict
+
+    async def _steps(self, guarded: bool) -> list[Step]:
+        """Return the writes, with a condition for every key that was read."""
+        revisions: dict[str, int | None] = {key: entry.revision for key, entry in self._reads.items()}
+        if guarded:
+            unread = [key for key in self._writes if key not in revisions]
+            revisions.update(zip(unread, await asyncio.gather(*map(self._bucket.revision, unread)), strict=True))
+        checks = [Step("check", key, revision) for key, revision in revisions.items() if key not in self._writes]
+        return checks + [write._replace(revision=revisions.get(key)) for key, write in self._writes.items()]
+
+
+class Update:
+    """The attempts of one transaction."""
+
+    def __init__(self, bucket: Bucket, fence: Fence | None, timeout: float | None) -> None:
+        if timeout is not None and not timeout > 0:
+            raise ValueError(f"invalid timeout {timeout}: use seconds above 0")
+        self._bucket, self._fence, self._timeout = bucket, fence, timeout
+        self._conflicts = 0
+        self._incomplete = 0
+
+    async def run(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        began, reading = monotonic(), None
+        contended: list[str] = []
+        for attempt in itertools.count():
+            if self._fence:
+                self._fence.require_held()
+            try:
+                reading = reading or await self._bucket.open()
+                tx = Transaction(self._bucket, reading, self._fence)
+                # A transaction starves if its reads take longer than the gaps between a competitor's commits, so a
+                # retry makes them in one round trip. Only every other one does, because a slow function may read its
+                # contended key last.
+                if attempt % 2 == 1:
+                    tx._prefetched = await tx._fetch(contended)
+                return await self._attempt(tx, work)
+            except Conflict:
+                obstacle, contended = "its keys kept changing", list(tx._reads)
+                pause = random.uniform(0, BACKOFF_MIN * 2 ** (self._conflicts % BACKOFF_STEPS))
+                self._conflicts += 1
+            except Unavailable as error:
+                obstacle, pause, reading = str(error), RETRY_PAUSE, None  # The bucket may have been edited or deleted.
+            # The timeout interrupts nothing, so it never makes an outcome unknown.
+            if self._timeout is not None and monotonic() + pause - began >= self._timeout:
+                break
+            await asyncio.sleep(pause)
+        raise LockTimeout(f"cannot update {self._bucket.name} within {self._timeout} s: {obstacle}")
+
+    async def _attempt(self, tx: Transaction, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        try:
+            try:
+                result = await work(tx)
+            finally:
+                tx._ended = True
+        except Exception as error:
+            if tx._failure and tx._failure is not error:
+                raise tx._failure from error
+            if not tx._failure:
+                await tx._validate()  # The error may come from values that never existed together.
+            raise
+        if tx._failure:
+            raise tx._failure
+        # With stale reads, only a commit can tell whether the reads were current.
+        if tx._writes or (tx._reading.stale and (tx._reads or self._fence)):
+            await self._commit(tx)
+        else:
+            await tx._validate()
+        return result
+
+    async def _commit(self, tx: Transaction) -> None:
+        steps = await tx._steps(guarded=self._fence is not None and self._conflicts < GUARDED_ATTEMPTS)
+        try:
+            reply = await (self._fence or self._bucket).commit(steps, COMMIT_TIMEOUT)
+        except OutcomeUnknown as error:
+            if isinstance(error.__cause__, NoRespondersError):  # No bucket has received the commit.
+                raise Unavailable("the bucket has not answered") from error
+            raise
+        if "error" not in reply:
+            return
+        cause = reply["error"]["description"]
+        if error_code(reply) == WRONG_REVISION:
+            if self._fence:
+                self._fence.require_held((await self._bucket.get(self._fence.key, tx._reading.direct)).revision)
+            raise Conflict
+        if error_code(reply) == INCOMPLETE_BATCH:
+            self._incomplete += 1
+            cause = "a part of the transaction was lost, or the user may not access one of its keys"
+            if self._incomplete < INCOMPLETE_BATCHES_MAX:
+                raise Unavailable(cause)
+        if temporary(reply):
+            raise Unavailable(cause)
+        raise LockError(f"cannot update {self._bucket.name}: {cause}")
+
+
+async def update(
+    nc: Connection,
+    bucket: str,
+    work: Callable[[Transaction], Awaitable[T]],
+    *,
+    timeout: float | None = None,
+    domain: str | None = None,
+) -> T:
+    """Run `work`, commit its writes atomically if no key that it has read has changed, and return its result.
+
+    After a conflict or an outage, `work` runs again, so it must have no other effects. No attempt starts after
+    `timeout` seconds. An unconfirmed commit is never repeated, and raises OutcomeUnknown. After that or a cancellation,
+    the writes may be stored; after any other exception, they are not.
+    """
+    return await Update(Bucket(nc, bucket, domain), None, timeout).run(work)
