@@ -99,9 +99,9 @@ func (c *teller) awaitCount(t *testing.T, n int64) int64 {
 	return 0
 }
 
-// TestTransfers moves amounts between keys with package cleatkv while each server in turn is killed, frozen and cut off.
-// Every view must balance at all times, every client must continue during the fault, and no transfer may be lost or
-// applied twice. The short form kills the leader of three servers.
+// TestTransfers moves amounts between keys with the Go, JavaScript and Python packages while each server in turn is
+// killed, frozen and cut off. Every view must balance at all times, every client must continue during the fault, and no
+// transfer may be lost or applied twice. The short form kills the leader of three servers.
 func TestTransfers(t *testing.T) {
 	for _, n := range effort.Pick([]int{3}, []int{3, 5}) {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
@@ -114,7 +114,7 @@ func TestTransfers(t *testing.T) {
 			})
 			if testing.Short() {
 				leader := servers[untilLeader(t, servers, "bank")]
-				transferThrough(t, servers, leader.Kill, func() { must(t, leader.Start()) })
+				transferThrough(t, servers, leader, leader.Kill, func() { must(t, leader.Start()) })
 				return
 			}
 			for i, s := range servers {
@@ -125,15 +125,16 @@ func TestTransfers(t *testing.T) {
 					"cut-off": {func() { network.Isolate(i, n) }, network.Heal},
 				} {
 					(&fleet{t: t, servers: servers}).untilHealth(i, true, time.Minute)
-					t.Run(fmt.Sprint("n", i, "-", name), func(t *testing.T) { transferThrough(t, servers, fault[0], fault[1]) })
+					t.Run(fmt.Sprint("n", i, "-", name), func(t *testing.T) { transferThrough(t, servers, s, fault[0], fault[1]) })
 				}
 			}
 		})
 	}
 }
 
-// transferThrough runs a teller on each server before, during and after one fault.
-func transferThrough(t *testing.T, servers []*process.Server, inject, heal func()) {
+// transferThrough runs a Go teller on each server, and the other tellers on the faulty one, before, during and after one fault.
+func transferThrough(t *testing.T, servers []*process.Server, faulty *process.Server, inject, heal func()) {
+	commands := tellerCommands(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	var group sync.WaitGroup
 	defer group.Wait()
@@ -148,6 +149,11 @@ func transferThrough(t *testing.T, servers []*process.Server, inject, heal func(
 		tellers = append(tellers, c)
 		group.Go(func() { c.transfer(ctx, t) })
 		group.Go(func() { c.audit(ctx, t) })
+	}
+	for language, command := range commands {
+		c := &teller{view: tellers[0].view, counter: t.Name() + "/" + language}
+		tellers = append(tellers, c)
+		group.Go(func() { c.transferWith(ctx, t, append(command, faulty.URL(), c.counter)) })
 	}
 	progress := func() {
 		for _, c := range tellers {

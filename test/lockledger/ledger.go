@@ -23,7 +23,7 @@ import (
 // Form is a way to take a lock.
 type Form string
 
-// The forms. JavaScript needs "make deps".
+// The forms. JavaScript and Python need "make deps".
 const (
 	Library    Form = "cleatkv"
 	Command    Form = "lock"
@@ -31,13 +31,14 @@ const (
 	HTTP       Form = "HTTP"
 	JavaScript Form = "JavaScript"
 	Python     Form = "Python"
+	Uvloop     Form = "uvloop" // Python on that event loop
 
 	// Careless is a planted bug: Library, but it keeps working after it has lost the lock.
 	Careless Form = "careless"
 )
 
 // Forms lists the forms that must be safe.
-var Forms = []Form{Library, Command, Elect, HTTP, JavaScript, Python}
+var Forms = []Form{Library, Command, Elect, HTTP, JavaScript, Python, Uvloop}
 
 // UntilLost is the Hold of a contender that never releases its lock voluntarily.
 const UntilLost = 24 * time.Hour

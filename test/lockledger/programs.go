@@ -30,8 +30,8 @@ func (r runner) program() func() {
 	switch {
 	case r.Form == JavaScript:
 		args = []string{"node", script + ".mjs"}
-	case r.Form == Python:
-		args = []string{process.Python(r.t), "-B", script + ".py"}
+	case r.Form == Python, r.Form == Uvloop:
+		args = []string{process.Python(r.t), "-B", script + ".py", string(r.Form)}
 	case r.Form == Elect:
 		args = append(args, "candidate", "-o", "jsonl")
 	case r.Release != "":
@@ -42,7 +42,7 @@ func (r runner) program() func() {
 	env := slices.Concat(r.env, []string{"NATS_URL=" + r.Servers, "CLEAT=" + command[0], "JOURNAL=" + r.journal.Name(),
 		"BUCKET=" + r.bucket, "KEY=" + r.Key, fmt.Sprint("CONTENDER=", r.index),
 		fmt.Sprint("TTL_MS=", r.TTL.Milliseconds()), fmt.Sprint("HOLD_MS=", r.Hold.Milliseconds()),
-		fmt.Sprintf("PYTHONPATH=%s/clients/python/src:%[1]s/clients/python/tests", root)})
+		"PYTHONPATH=" + filepath.Join(root, "clients/python/src")})
 	return func() {
 		if err := r.run(args, env); err != nil && r.ctx.Err() == nil {
 			r.t.Logf("%s: %v", r, err)
