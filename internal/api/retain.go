@@ -88,6 +88,9 @@ type ReadAtRequest struct {
 	After    string        `json:"after,omitempty"` // the Next of the previous page
 	NoValues bool          `json:"no_values,omitempty"`
 
+	// Before selects the state just before this revision, or before its whole transaction. Servers before 0.8 refuse it.
+	Before uint64 `json:"before,omitempty"`
+
 	// Changes asks for every revision that the bucket or its retention window holds, instead of one state. Time or Ago
 	// then excludes the revisions that were stored earlier.
 	Changes *RevisionRange `json:"changes,omitempty"`
@@ -100,6 +103,14 @@ type ReadAtRequest struct {
 type RevisionRange struct {
 	From uint64 `json:"from"`
 	To   uint64 `json:"to,omitempty"`
+}
+
+// String returns "3-7", or "3" for one revision.
+func (r RevisionRange) String() string {
+	if r.From == r.To {
+		return strconv.FormatUint(r.From, 10)
+	}
+	return strconv.FormatUint(r.From, 10) + "-" + strconv.FormatUint(r.To, 10)
 }
 
 // ReadAtResponse is one page, in byte order of keys, or of changes in revision order.
@@ -116,6 +127,9 @@ type ReadAtResponse struct {
 	// Remaining answers a request for Changes with the range of the next page. After the last page, From exceeds To.
 	// Servers before 0.4 omit it.
 	Remaining *RevisionRange `json:"remaining,omitempty"`
+	// Missing answers a request for Changes with the ranges of this page in which changes may be missing, oldest first.
+	// Each lies between two entries, or at an end. It is nil only if the server is older than 0.8.
+	Missing []RevisionRange `json:"missing,omitzero"`
 
 	// OldestRevision is the oldest revision that can still be read in the retention window. If the window is empty, it
 	// is higher than any revision written so far.
@@ -137,7 +151,8 @@ type PastEntry struct {
 	TTL     time.Duration `json:"ttl,omitempty"`     // remaining per-key TTL; -1: it never expires
 
 	// Only a list of changes has these fields.
-	Purge      bool    `json:"purge,omitempty"` // the delete marker is that of a purge or an expiry
+	Purge      bool    `json:"purge,omitempty"`  // the delete marker is that of a purge or an expiry
+	Expiry     bool    `json:"expiry,omitempty"` // it is that of an expiry; servers before 0.8 omit it
 	Writer     *Writer `json:"writer,omitempty"`
 	Message    string  `json:"message,omitempty"`
 	WrittenTTL string  `json:"written_ttl,omitempty"` // the Nats-TTL header

@@ -23,6 +23,14 @@ type Transaction struct {
 // Split reports whether the state has only a part of the transaction's writes to the selected keys. t may be nil.
 func (t *Transaction) Split() bool { return t != nil && t.Applied && t.Pending }
 
+// First returns the first revision of the transaction that wrote a revision. t is nil for a single write.
+func (t *Transaction) First(revision uint64) uint64 {
+	if t == nil {
+		return revision
+	}
+	return t.From
+}
+
 // Boundary returns a revision outside the transaction at which the selected keys are as at the given one. t must not be
 // split, and may be nil.
 func (t *Transaction) Boundary(revision uint64) uint64 {

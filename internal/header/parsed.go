@@ -131,5 +131,8 @@ func Classify(operation, reason string) Marker {
 	return Value
 }
 
+// IsExpiryMarker reports whether a message is the marker that a server writes after a key's value has expired.
+func IsExpiryMarker(block []byte) bool { return string(Get(block, MarkerReason)) == "MaxAge" }
+
 // IsMarker reports whether the state machine treats a message as a marker.
 func IsMarker(block []byte) bool { return MarkerOf(block) != Value }

@@ -3,7 +3,7 @@ package jetstream
 import (
 	"cmp"
 	"encoding/base64"
-	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -30,13 +30,15 @@ const (
 	futureSlack = 5 * time.Second
 )
 
-// readAt answers a request for the keys as they were at a past time or revision within the retention window.
+// readAt answers a request for the keys as they were at a past time or revision, or for their changes.
 func (c keysCall) readAt() {
 	var req api.ReadAtRequest
 	switch {
 	case !api.EmptyRequest(c.body) && !c.decode(&req):
 	case req.Ago < 0 || req.Ago > 0 && (req.Revision != nil || req.Time != nil):
 		c.refuse(api.ErrKeysRequest.With("ago must be positive, and cannot be combined with revision or time"))
+	case req.Before > 0 && (req.Revision != nil || req.Time != nil || req.Ago > 0 || req.Changes != nil):
+		c.refuse(api.ErrKeysRequest.With("before cannot be combined with revision, time, ago or changes"))
 	case req.Last < 0 || req.Last > 0 && req.Changes == nil:
 		c.refuse(api.ErrKeysRequest.With("last must be positive, and requires changes"))
 	case c.cs.Config().Retain() == 0 && req.Last == 0:
@@ -58,21 +60,16 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 	}
 	if a != nil {
 		st := held.State()
-		now := max(c.cs.LogTime(), st.LastTime, a.Time)
+		known := &knownPast{stream: m, archive: a, gaps: m.CopyGaps(held, a), last: st.LastSeq, now: max(c.cs.LogTime(), st.LastTime, a.Time)}
+		if selected := subject.NewSet(c.request.Filters(c.filter)); !subject.HasWildcard(c.filter) && selected.Match(c.filter) {
+			known.key = c.filter
+		}
 		var at changelog.Moment
-		gaps := m.CopyGaps(held, a)
 		if req.Changes != nil {
-			resp, refused = c.changesPage(m, a, req, st.LastSeq, now), nil
-			for _, g := range gaps { // Clients warn of a list that reaches back beyond these.
-				if g.Seqs.Last() >= resp.OldestRevision {
-					resp.OldestRevision, resp.OldestTime = g.Seqs.Last()+1, time.Unix(0, max(g.Time, a.Time)).UTC()
-				}
-			}
-		} else if at, refused = resolveMoment(a, req, st.LastSeq, now); refused == nil {
-			if refused = checkMirrored(gaps, at); refused == nil {
-				resp = c.pastPage(m, a, req, at, now)
-				resp.Transaction = c.transactionAt(a, req, at.Seq, st.LastSeq)
-			}
+			resp, refused = c.changesPage(known, req), nil
+		} else if at, refused = known.resolve(req); refused == nil {
+			resp = c.pastPage(m, a, req, at, known.now)
+			resp.Transaction = c.transactionAt(known, req, at.Seq)
 		}
 		err = a.Err()
 	} else {
@@ -90,65 +87,13 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 	}
 }
 
-// resolveMoment returns the time and revision that a point-in-time read asks for. It fails if that state is in the
-// future or is no longer retained.
-func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, now int64) (at changelog.Moment, _ *api.Error) {
-	var name string
-	if req.Revision != nil {
-		at.Seq, name = *req.Revision, fmt.Sprint("revision ", *req.Revision)
-	}
-	if req.Revision == nil || req.Time != nil {
-		t := now - int64(req.Ago)
-		if req.Time != nil {
-			t = api.Nanos(*req.Time)
-		}
-		if at.Time, name = max(t, 1), momentText(t); req.Revision == nil {
-			at = a.MomentAt(at.Time)
-		}
-	}
-	switch {
-	case at.Seq > last:
-		return at, api.ErrMomentUnavailable.With(fmt.Sprintf("revision %d does not exist yet; the bucket is at revision %d", at.Seq, last))
-	case at.Time > now+int64(futureSlack):
-		return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is in the future; the bucket's time is %s", name, momentText(now)))
-	case a.Covers(at):
-		return at, nil
-	}
-	oldest := momentText(a.Time)
-	if first := a.FirstRevision(); first <= last {
-		oldest += fmt.Sprint(", or revision ", first)
-	}
-	return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is outside the retention window; the oldest available moment is %s", name, oldest))
-}
-
-// checkMirrored refuses a moment at which a mirror, promoted or not, would show a state that its origin never had.
-func checkMirrored(gaps []stream.CopyGap, at changelog.Moment) *api.Error {
-	for _, g := range gaps {
-		first := g.Seqs.First()
-		if at.Time != 0 { // The times of the missing revisions are unknown.
-			first--
-		}
-		if g.Mirrored && first <= at.Seq && at.Seq < g.Seqs.Last() {
-			return api.ErrMomentUnavailable.With(fmt.Sprintf(
-				"the mirror has missed changes between revisions %d and %d, so its past is incomplete; choose a later moment, or read the origin bucket", g.Seqs.First(), g.Seqs.Last()))
-		}
-	}
-	return nil
-}
-
 // transactionAt returns the transaction that wrote a revision, for the first page of a past state.
-func (c keysCall) transactionAt(a *changelog.Archive, req *api.ReadAtRequest, revision, last uint64) *api.Transaction {
-	if present := req.Revision == nil && req.Time == nil && req.Ago == 0; present || req.After != "" {
+func (c keysCall) transactionAt(known *knownPast, req *api.ReadAtRequest, revision uint64) *api.Transaction {
+	if present := req.Revision == nil && req.Time == nil && req.Ago == 0 && req.Before == 0; present || req.After != "" {
 		return nil
 	}
 	selected := subject.NewSet(c.request.Filters(c.filter))
-	return api.FindTransaction(revision, func(seq uint64) api.Write {
-		if seq == 0 || seq > last {
-			return api.Write{}
-		}
-		m := a.Revision(seq)
-		return api.Write{Batch: api.BatchRangeOf(seq, m.Header), Time: m.Time, Selected: m.Seq != 0 && selected.Match(m.Subject)}
-	})
+	return api.FindTransaction(revision, known.writes(selected.Match))
 }
 
 func momentText(nanos int64) string { return time.Unix(0, nanos).UTC().Format(time.RFC3339Nano) }
@@ -187,7 +132,8 @@ func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.Read
 }
 
 // changesPage lists the revisions of a range that the bucket or its retention window holds.
-func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.ReadAtRequest, last uint64, now int64) *api.ReadAtResponse {
+func (c keysCall) changesPage(known *knownPast, req *api.ReadAtRequest) *api.ReadAtResponse {
+	m, a, last, now := known.stream, known.archive, known.last, known.now
 	left := api.RevisionRange{From: max(req.Changes.From, 1), To: min(cmp.Or(req.Changes.To, last), last)}
 	if req.Time != nil || req.Ago > 0 {
 		since := now - int64(req.Ago)
@@ -195,17 +141,26 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 			since = api.Nanos(*req.Time)
 		}
 		first, _ := a.SeqAtTime(since)
+		if since <= a.Time { // The missing revisions before first may be recent enough too.
+			first = a.Previous(first) + 1
+		}
 		left.From = max(left.From, first)
 	}
 	resp := &api.ReadAtResponse{Header: c.header(), Revision: last, Entries: []api.PastEntry{}, Remaining: &left,
 		OldestRevision: a.FirstRevision(), OldestTime: time.Unix(0, a.Time).UTC()}
+	for _, g := range known.gaps { // Clients warn of a list that reaches back beyond these.
+		if g.Seqs.Last() >= resp.OldestRevision {
+			resp.OldestRevision, resp.OldestTime = g.Seqs.Last()+1, time.Unix(0, max(g.Time, a.Time)).UTC()
+		}
+	}
+	var listed []uint64
 	room, began := api.RangeBytesDefault, time.Now()
 	add := func(rec *changelog.Record) bool {
 		e := pastEntry(strings.TrimPrefix(rec.Subject, c.prefix), rec, m.Config().MaxAge, now)
 		if due := m.ExpiresAt(&rec.Message); !a.Recording && (rec.Is(changelog.Expired) || due != 0 && due <= now) {
 			return true
 		}
-		e.Purge = kv.OperationOf(rec.Header) == kv.Purge
+		e.Purge, e.Expiry = kv.OperationOf(rec.Header) == kv.Purge, header.IsExpiryMarker(rec.Header)
 		for name, value := range header.All(rec.Header) {
 			switch string(name) {
 			case api.HeaderWriter:
@@ -223,16 +178,21 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 		if len(resp.Entries) > 0 && (room < 0 || time.Since(began) > pastPageTime) {
 			return false
 		}
-		resp.Entries = append(resp.Entries, e)
+		resp.Entries, listed = append(resp.Entries, e), append(listed, rec.Seq)
 		return true
 	}
+	span := left
 	switch filters := c.request.Filters(c.filter); {
 	case left.From > left.To:
 	case req.Last > 0:
 		left.To = a.LastChanges(filters, left.From, left.To, req.Last, add)
+		span.From = left.To + 1
+		slices.Reverse(listed)
 	default:
 		left.From = a.Changes(filters, left.From, left.To, add)
+		span.To = left.From - 1
 	}
+	resp.Missing = known.missing(span, listed)
 	return resp
 }
 

@@ -27,6 +27,7 @@ type Bucket struct {
 	Name    string
 	Info    *jetstream.StreamInfo // as of Open
 	History *api.History          // as of Open; never nil
+	Window  *api.WindowInfo       // as of Open; nil if the server reports no retention window
 
 	js             API
 	reportsHistory bool // the server is cleat 0.5 or later
@@ -60,7 +61,8 @@ func (a API) open(ctx context.Context, name string, exchange func(context.Contex
 	}
 	var info struct {
 		jetstream.StreamInfo
-		History *api.History `json:"cleat_history"`
+		History *api.History    `json:"cleat_history"`
+		Window  *api.WindowInfo `json:"retention_window"`
 	}
 	err := a.call(ctx, "STREAM.INFO."+kv.StreamName(name), nil, &info, exchange)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -68,7 +70,7 @@ func (a API) open(ctx context.Context, name string, exchange func(context.Contex
 	} else if err != nil {
 		return nil, err
 	}
-	b := &Bucket{Name: name, Info: &info.StreamInfo, History: info.History.OrFirst(info.Created),
+	b := &Bucket{Name: name, Info: &info.StreamInfo, History: info.History.OrFirst(info.Created), Window: info.Window,
 		js: a, reportsHistory: info.History != nil, readPrefix: kv.Subject(name, "")}
 	if b.Info.Config.MaxMsgsPerSubject < 1 {
 		return nil, jetstream.ErrBadBucket

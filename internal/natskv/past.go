@@ -42,7 +42,7 @@ func (b *Bucket) pageAt(ctx context.Context, filter string, req *api.ReadAtReque
 	if err := b.request(ctx, api.ReadAtSubject, filter, req, &page); err != nil {
 		return page, err
 	}
-	req.Revision, req.Time, req.Ago, req.After = &page.Revision, page.Time, 0, page.Next
+	req.Revision, req.Time, req.Ago, req.Before, req.After = &page.Revision, page.Time, 0, 0, page.Next
 	return page, nil
 }
 
@@ -63,6 +63,18 @@ func (b *Bucket) Retention() time.Duration {
 // If the list reaches back beyond the window, so that changes may be missing, Changes returns the start of the window.
 // Otherwise it returns the zero time.
 func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtRequest, fn func(*api.PastEntry) error) (cutoff time.Time, err error) {
+	return b.ChangePages(ctx, filter, req, func(page *api.ReadAtResponse) error {
+		for i := range page.Entries {
+			if err := fn(&page.Entries[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// ChangePages is like Changes, but calls fn for each page.
+func (b *Bucket) ChangePages(ctx context.Context, filter string, req api.ReadAtRequest, fn func(*api.ReadAtResponse) error) (cutoff time.Time, err error) {
 	var since time.Time
 	if req.Time != nil {
 		since = *req.Time
@@ -74,10 +86,8 @@ func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtReque
 		if err != nil {
 			return cutoff, err
 		}
-		for i := range page.Entries {
-			if err := fn(&page.Entries[i]); err != nil {
-				return cutoff, err
-			}
+		if err := fn(&page); err != nil {
+			return cutoff, err
 		}
 		backward, done := req.Last > 0, page.Remaining.From > page.Remaining.To
 		if backward {

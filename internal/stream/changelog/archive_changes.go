@@ -72,10 +72,6 @@ func (a *Archive) Changes(filters []string, from, to uint64, fn func(*Record) bo
 func (a *Archive) LastChanges(filters []string, from, to uint64, limit int, fn func(*Record) bool) (next uint64) {
 	limit = min(limit, changesMax)
 	var stored []uint64
-	nextStored := func(from uint64) (uint64, bool) {
-		seq, _, ok := a.r.NextSeq(nil, from)
-		return seq, ok
-	}
 	s := changeSearch{Archive: a, filters: filters, set: subject.NewSet(filters)}
 	step := func(low, high uint64) {
 		for seq, subj, ok := a.r.NextSeq(nil, low); ok && seq <= high; seq, subj, ok = a.r.NextSeq(nil, seq+1) {
@@ -93,7 +89,7 @@ func (a *Archive) LastChanges(filters []string, from, to uint64, limit int, fn f
 		if step(low, rest); s.examined > before {
 			rest = low - 1
 		} else { // Skip the gap, which after a restore is huge.
-			rest = max(lastBefore(from, low, nextStored), lastBefore(from, low, s.nextRetained))
+			rest = max(lastBefore(from, low, a.nextStored), lastBefore(from, low, s.nextRetained))
 		}
 	}
 	if n := len(stored) + len(s.found); rest >= from && n < limit {
