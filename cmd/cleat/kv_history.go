@@ -71,7 +71,9 @@ func (r *clientRun) history(ctx context.Context, b *natskv.Bucket, key string, r
 
 func (r *clientRun) showHistory(ctx context.Context, b *natskv.Bucket, key string, retained bool) error {
 	history, err := r.history(ctx, b, key, retained)
-	if err != nil {
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return r.ExplainNoHistory(ctx, b, key)
+	} else if err != nil {
 		return err
 	}
 	headers, audited := []any{"Key", "Revision", "Op", "Created", "Length", "Value"}, r.Audited(ctx, b)

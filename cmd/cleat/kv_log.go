@@ -35,69 +35,72 @@ type logRecord struct {
 type logRow struct {
 	logRecord
 	txn api.RevisionRange
+	gap api.RevisionRange // if not zero, the row stands for revisions that may be missing
 }
 
 func newLogCommand(k *kvCommand) *cobra.Command {
 	o := kvclient.ChangeOptions{Retained: true, NoValues: true}
 	var limit int
+	var source backupSource
 	cmd := &cobra.Command{
 		Use:   "log <bucket> [filter]",
 		Short: "List the changes to a bucket, with revision, time and writer",
-		Long: `Lists the changes to the keys of a bucket, oldest first. Pass a revision or a time from it to --at or to rollback --to:
-either selects the state after that change. Changes that were made together share a range of revisions in the column
-Transaction; choose its last revision, or one before its first.
+		Long: `Lists the changes to the keys of a bucket, oldest first. To undo a change and all later ones, pass its revision to
+rollback --before. Changes that were made together share a range of revisions in the column Transaction.
 
-Stream purges and edits of the settings have no revision. With -o, they are printed on standard error.
+A GAP row marks revisions that the bucket no longer has, and --from-backup lists them from a backup. Stream purges and
+edits of the settings have no revision. With -o, both kinds of rows are printed on standard error.
 
 Only a bucket with a retention window (--retain) keeps every change, and only an audited one (--audit) records writers.`,
 		Example: `  cleat kv log CONFIG 'app.>' --since '1h ago'
-  cleat kv log CONFIG --limit 20`,
+  cleat kv log CONFIG --limit 20
+  cleat kv log CONFIG db.host --from-backup s3://backups/prod`,
 		Args:              cli.Args("<bucket> [filter]"),
 		ValidArgsFunction: k.completeKey,
+		PreRunE:           func(cmd *cobra.Command, _ []string) error { return source.check(cmd) },
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			if limit < 0 {
 				return cli.Usagef("invalid --limit %d: use 1 or more, or 0 for all changes", limit)
 			}
-			return kvclient.Explain(r.log(ctx, args[0], patternOf(args), o, limit), args[0], patternOf(args))
+			return kvclient.Explain(r.log(ctx, args[0], patternOf(args), o, limit, &source), args[0], patternOf(args))
 		}),
 	}
 	cmd.Flags().Var(&o.Since, "since", "start at this revision or time")
 	cmd.Flags().IntVar(&limit, "limit", 0, "list only the last `N` changes")
+	source.addFlags(cmd, "list the changes in")
 	return cmd
 }
 
-func (r *clientRun) log(ctx context.Context, bucket, filter string, o kvclient.ChangeOptions, limit int) error {
+func (r *clientRun) log(ctx context.Context, bucket, filter string, o kvclient.ChangeOptions, limit int, source *backupSource) error {
 	b, err := natskv.Open(ctx, r.JS, bucket)
 	if err != nil {
 		return err
 	}
 	var cutoff time.Time
-	o.OnCutoff = func(start time.Time) { cutoff = start }
-	out := logOutput{r: r, bucket: bucket, list: cli.NewListWriter[logRecord](r.out), limit: limit}
+	out := logOutput{r: r, bucket: bucket, filter: filter, list: cli.NewListWriter[logRecord](r.out), limit: limit}
+	o.OnCutoff, o.OnGap = func(start time.Time) { cutoff = start }, out.addGap
 	if out.events, err = o.Events(ctx, b, filter); err != nil {
 		note("warning: stream purges and edits are not listed: " + err.Error())
 	}
-	if limit > 0 {
+	switch {
+	case source.location != "":
+		err = source.changes(ctx, r, b, filter, o, limit, out.add)
+	case limit > 0:
 		err = r.LastChanges(ctx, b, filter, o, limit, out.add)
-	} else {
+	default:
 		err = r.Changes(ctx, b, filter, o, out.add)
 	}
 	if err == nil {
 		err = out.close()
 	}
-	if err == nil && b.Info.Config.Mirror == nil {
-		out.noteUndo(b.Retains())
+	if err != nil {
+		return err
 	}
-	switch promised := b.Info.TimeStamp.Add(-b.Retention()); {
-	case err != nil:
-	case !b.Retains():
-		note("only the history of each key is listed; to keep every change from now on: " + r.Target.Command("cleat", "kv", "edit", bucket, "--retain", "24h"))
-	case !cutoff.IsZero():
-		noteWindowStart(cutoff)
-	case !out.first.IsZero() && out.first.Before(promised):
-		noteWindowStart(promised)
+	if source.location == "" {
+		out.noteReach(b, cutoff)
 	}
-	return err
+	out.noteUndo(ctx, b, source.flags())
+	return nil
 }
 
 // logPartMax is how many changes are held before they are written. A longer log becomes several tables.
@@ -107,6 +110,7 @@ const logPartMax = 2000
 type logOutput struct {
 	r      *clientRun
 	bucket string
+	filter string
 	list   *cli.ListWriter[logRecord]
 	part   []logRow
 	first  time.Time // of the first change
@@ -114,6 +118,9 @@ type logOutput struct {
 	events []api.BucketEvent // not yet listed
 	limit  int               // of the changes; 0 for none
 	listed int
+
+	gaps     int
+	lastGaps []string // the newest, for the note that replaces their rows with -o
 
 	lastPurge, lastTTL *api.BucketEvent
 }
@@ -124,12 +131,29 @@ func (o *logOutput) add(e *kvclient.Entry) error {
 	}
 	o.addEvents(e.Revision())
 	c := logRecord{o.bucket, e.Key(), e.Revision(), operation(e), e.Created().UTC(), e.Writer, e.Message, e.Erased}
-	o.part = append(o.part, logRow{c, e.Transaction})
+	o.part = append(o.part, logRow{logRecord: c, txn: e.Transaction})
 	continues := e.Transaction.From != 0 && e.Transaction.To == 0 // A transaction stays in one table.
 	if len(o.part) < logPartMax || continues && len(o.part) < logPartMax+api.TransactionWritesMax {
 		return nil
 	}
 	return o.flush()
+}
+
+// gapsNamed is the number of gaps that a note names.
+const gapsNamed = 10
+
+func (o *logOutput) addGap(gap api.RevisionRange) {
+	o.gaps++
+	o.lastGaps = append(o.lastGaps[max(0, len(o.lastGaps)+1-gapsNamed):], gap.String())
+	if o.r.out.Structured() {
+		return
+	}
+	o.addEvents(gap.From)
+	c := logRecord{Revision: gap.From, Operation: "GAP", Message: "changes may be missing"}
+	if o.filter == ">" {
+		c.Message = "changes are missing"
+	}
+	o.part = append(o.part, logRow{logRecord: c, gap: gap})
 }
 
 // addEvents lists the purges and edits that precede a revision, as records without a revision.
@@ -176,6 +200,8 @@ func (o *logOutput) flush() error {
 		row := []any{c.Revision, cli.Time(c.Created), c.Operation, c.Key, writerText(c.Writer), c.Message, transactions[i]}
 		if c.isEvent() {
 			row[0] = ""
+		} else if c.gap.From != 0 {
+			row = []any{c.gap, "", c.Operation, "", "", c.Message, ""}
 		}
 		t.AppendRow(row)
 	}
@@ -206,6 +232,12 @@ func transactionLabels(rows []logRow) []string {
 func (o *logOutput) close() error {
 	o.addEvents(math.MaxUint64)
 	empty := o.listed+len(o.part) == 0
+	if o.gaps > 0 && o.r.out.Structured() {
+		if o.gaps > gapsNamed {
+			o.lastGaps = slices.Insert(o.lastGaps, 0, "...")
+		}
+		note(fmt.Sprintf("warning: the list has %s, at revisions %s", cli.Plural(o.gaps, "gap"), strings.Join(o.lastGaps, ", ")))
+	}
 	switch err := o.flush(); {
 	case err != nil:
 		return err
@@ -217,19 +249,30 @@ func (o *logOutput) close() error {
 	return o.r.out.Flush()
 }
 
-// noteUndo prints the commands that undo the last listed purge and TTL. The times in the table would not do, because
-// they stand for the end of their second.
-func (o *logOutput) noteUndo(retains bool) {
-	undo := func(e *api.BucketEvent, what string, inWindow bool) {
-		if e == nil || o.cutOff(e.Time) {
-			return
-		}
-		words := kvclient.RollbackCommand(o.bucket, e.Keys(), e.Before().Format(time.RFC3339Nano))
-		if !inWindow {
-			words = append(words, "--from-backup", "TARGET")
-		}
-		note("to return to the moment before " + what + ": " + o.r.Target.Command(words...))
+// noteReach says why the list is incomplete, and where the rest may be. cutoff is that of kvclient.ChangeOptions.
+func (o *logOutput) noteReach(b *natskv.Bucket, cutoff time.Time) {
+	if cutoff.IsZero() && o.gaps > 0 && b.Window != nil {
+		cutoff = b.Window.OldestTime
 	}
-	undo(o.lastTTL, "the TTL was shortened", retains)
-	undo(o.lastPurge, "the last stream purge", false)
+	if !b.Retains() {
+		note("only the history of each key is listed; to keep every change from now on: " + o.r.Target.Command("cleat", "kv", "edit", o.bucket, "--retain", "24h"))
+	} else if !cutoff.IsZero() {
+		noteWindowStart(cutoff)
+	}
+	if o.gaps > 0 {
+		note(o.r.Target.Suggest(kvclient.BackupLogHint(b, o.filter)))
+	}
+}
+
+// noteUndo prints the commands that undo the last listed TTL and purge. source has the flags that select a backup, if the
+// user has given one.
+func (o *logOutput) noteUndo(ctx context.Context, b *natskv.Bucket, source []string) {
+	for _, e := range []*api.BucketEvent{o.lastTTL, o.lastPurge} {
+		if e == nil || o.cutOff(e.Time) || b.Info.Config.Mirror != nil {
+			continue
+		}
+		for _, hint := range kvclient.EventHints(ctx, b, e, source) {
+			note(o.r.Target.Suggest(hint))
+		}
+	}
 }

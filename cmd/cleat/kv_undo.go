@@ -161,13 +161,17 @@ func nameAt(bucket string, at *kvclient.Moment) string {
 
 func newRollbackCommand(k *kvCommand) *cobra.Command {
 	var to kvclient.Moment
+	var before uint64
 	var force, dry bool
 	var source backupSource
 	cmd := &cobra.Command{
-		Use:   "rollback <bucket> [filter] --to TIME|REVISION",
+		Use:   "rollback <bucket> [filter] (--before REVISION | --to TIME|REVISION)",
 		Short: "Return keys to an earlier state, after a preview of the changes",
-		Long: `Returns the keys of a bucket, or those that match the filter, to their state at a moment of the retention window
-(see kv add --retain). It previews the changes and asks for confirmation.
+		Long: `Returns the keys of a bucket, or those that match the filter, to an earlier state. It previews the changes and asks
+for confirmation.
+
+--before takes the revision of the mistake from kv log, and undoes it, its whole transaction and all later changes. --to
+takes the time or revision of the state itself. Either needs a retention window that reaches it (see kv add --retain).
 
 With --from-backup, it reads that state from a backup instead. That needs no retention window, and also brings back
 values that were purged.
@@ -178,14 +182,22 @@ split a transaction among the selected keys.
 
 Up to 1,000 changes are one transaction, which fails if any of its keys changed after the preview. A larger rollback is
 a series of transactions. If it is interrupted, run it again to make the remaining changes.`,
-		Example: `  cleat kv rollback CONFIG --to '10m ago'
-  cleat kv rollback CONFIG 'app.>' --to 1042 --dry-run
-  cleat kv rollback CONFIG --to '2h ago' --from-backup s3://backups/prod`,
+		Example: `  cleat kv rollback CONFIG db.host --before 1043
+  cleat kv rollback CONFIG 'app.>' --to '10m ago' --dry-run
+  cleat kv rollback CONFIG --before 1043 --from-backup s3://backups/prod`,
 		Args:              cli.Args("<bucket> [filter]"),
 		ValidArgsFunction: k.completeKey,
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
-			if !to.Given() {
-				return cli.Usagef("--to is required: a revision, or %s", cli.TimeForms)
+			switch hasBefore := cmd.Flags().Changed("before"); {
+			case hasBefore && to.Given():
+				return cli.Usagef("--before cannot be combined with --to")
+			case hasBefore && before == 0:
+				return cli.Usagef("invalid --before 0: revisions start at 1")
+			case hasBefore:
+				to = *kvclient.MomentBefore(before)
+			case !to.Given():
+				return cli.WithHints(cli.Usagef("--before or --to is required"),
+					"--before takes the revision of the mistake, as kv log shows it", "--to takes a revision, or "+cli.TimeForms)
 			}
 			return source.check(cmd)
 		},
@@ -196,6 +208,10 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 				return err
 			}
 			warnOfMissedChanges(ctx, r.Client, past.Bucket)
+			past.WarnOfGap(ctx, filter)
+			if first := cmp.Or(source.firstUndone, to.FirstUndone()); first < before {
+				note(fmt.Sprintf("revision %d took effect together with earlier ones, so the rollback undoes the changes from revision %d on", before, first))
+			}
 			showRollback(r, plan, showsValues(force, dry))
 			if err := checkRollback(plan, past.Bucket, filter); err != nil {
 				return errors.Join(err, reportImport(r, past.Bucket, nil, nil))
@@ -211,10 +227,16 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 		}),
 	}
 	f := cmd.Flags()
+	f.Func("before", "undo the change with this `REVISION`, its transaction and all later changes", func(text string) (err error) {
+		if before, err = strconv.ParseUint(text, 10, 64); err != nil {
+			return errors.New("use a revision; for a time, use --to")
+		}
+		return nil
+	})
 	f.Var(&to, "to", "the state to return to: a revision, or "+cli.TimeForms)
 	f.BoolVarP(&force, "force", "f", false, "act without confirmation")
 	f.BoolVar(&dry, "dry-run", false, "preview the changes without making them")
-	source.addFlags(cmd)
+	source.addFlags(cmd, "read the earlier state from")
 	return cmd
 }
 
@@ -258,7 +280,7 @@ func rollBack(ctx context.Context, r *clientRun, past kvclient.Past, filter stri
 	results, err := past.Roll(ctx, plan)
 	reportErr := reportImport(r, past.Bucket, plan.Changes[:len(results)], results)
 	if err != nil {
-		again := append([]string{"cleat", "kv", "rollback", past.Bucket, filter, "--to", past.At.String()}, source...)
+		again := slices.Concat([]string{"cleat", "kv", "rollback", past.Bucket, filter}, past.At.Flag(), source)
 		if r.Message != "" {
 			again = append(again, "--message", r.Message)
 		}

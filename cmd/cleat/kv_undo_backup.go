@@ -7,24 +7,27 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/backup"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// backupSource holds the flags with which `kv rollback` reads a backup instead of the retention window.
+// backupSource holds the flags with which `kv rollback` or `kv log` reads a backup instead of the retention window.
 type backupSource struct {
 	access             backupCommand
 	location, from, id string
 
-	moment string // the time of the state that was read
+	moment      string // the time of the state that was read
+	firstUndone uint64 // the revision that follows it
 }
 
-func (s *backupSource) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&s.location, "from-backup", "", "read the earlier state from this backup `TARGET`, a directory or s3://bucket/prefix")
+func (s *backupSource) addFlags(cmd *cobra.Command, action string) {
+	cmd.Flags().StringVar(&s.location, "from-backup", "", action+" this backup `TARGET`, a directory or s3://bucket/prefix")
 	cmd.Flags().StringVar(&s.from, "from", "", "use the backups of this `CLUSTER/ACCOUNT` instead of the connection's")
 	cmd.Flags().StringVar(&s.id, "backup", "", "use only the backup with this `ID`")
 	s.access.addTargetFlags(cmd)
@@ -85,18 +88,46 @@ func (s *backupSource) plan(ctx context.Context, r *clientRun, past kvclient.Pas
 	return plan, err
 }
 
+func (s *backupSource) query(live *natskv.Bucket, filter string) backup.KeysQuery {
+	return backup.KeysQuery{Live: live, Filter: filter, From: s.from, Backup: s.id, Notify: note, Rollback: func(to string) string {
+		return cli.Words(kvclient.RollbackCommand(live.Name, filter, to, s.flags()...)...)
+	}}
+}
+
+// changes lists the changes in the backup: the last limit of them, or all if that is 0.
+func (s *backupSource) changes(ctx context.Context, r *clientRun, live *natskv.Bucket, filter string, o kvclient.ChangeOptions, limit int, fn func(*kvclient.Entry) error) error {
+	if !kv.ValidPattern(filter) {
+		return jetstream.ErrInvalidKey
+	}
+	store, err := s.access.open(s.location)
+	if err != nil {
+		return err
+	}
+	list := func(o kvclient.ChangeOptions, fn func(*kvclient.Entry) error) error {
+		return store.Changes(ctx, r.Session, s.query(live, filter), o, fn)
+	}
+	if limit > 0 {
+		return o.Last(limit, fn, list)
+	}
+	return list(o, fn)
+}
+
 func (s *backupSource) read(ctx context.Context, r *clientRun, live *natskv.Bucket, filter string, to *kvclient.Moment) (*kvclient.Saved, error) {
 	store, err := s.access.open(s.location)
 	if err != nil {
 		return nil, err
 	}
-	q := backup.KeysQuery{Live: live, Filter: filter, From: s.from, Backup: s.id, Notify: note}
-	q.Revision, q.Time = to.Resolve(live.Info.TimeStamp)
+	q := s.query(live, filter)
+	if q.Before = to.Before() > 0; q.Before {
+		q.Revision = new(to.Before())
+	} else {
+		q.Revision, q.Time = to.Resolve(live.Info.TimeStamp)
+	}
 	keys, err := store.ReadKeys(ctx, r.Session, q)
 	if err != nil {
 		return nil, err
 	}
-	s.moment = backup.Timestamp(keys.AsOf)
+	s.moment, s.firstUndone = backup.Timestamp(keys.AsOf), keys.Revision+1
 	used := fmt.Sprintf("Backup %s has %s as of %s, revision %d", keys.Backup, live.Name, s.moment, keys.Revision)
 	if r.out.Structured() {
 		note(used)

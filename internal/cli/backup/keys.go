@@ -32,10 +32,12 @@ type KeysQuery struct {
 	Live     *natskv.Bucket
 	Filter   string
 	Revision *uint64 // if nil, Time selects the state
+	Before   bool    // select the state just before Revision, or before its whole transaction
 	Time     time.Time
 
 	From, Backup string // as in RestoreOptions; either also accepts an unrelated bucket of the same name
 	Notify       func(text string)
+	Rollback     func(to string) string // returns the command that repeats the rollback with --to; needed only with Before
 }
 
 func (q *KeysQuery) stream() string { return q.Live.Info.Config.Name }
@@ -50,12 +52,7 @@ type Keys struct {
 
 // ReadKeys returns a bucket's keys at a moment, for a rollback. It verifies every file that the state depends on.
 func (s *Store) ReadKeys(ctx context.Context, session *cli.Session, q KeysQuery) (*Keys, error) {
-	var owner Owner
-	session.Tolerate("STREAM.LIST")
-	if p, err := (source{kvclient.Client{Session: session}}).origin(ctx); err == nil { // Listing streams may not be permitted.
-		owner = p.owner()
-	}
-	p, err := s.findKeys(ctx, &q, owner)
+	p, err := s.findKeys(ctx, &q, liveOwner(ctx, session))
 	if err == nil {
 		err = q.checkEpoch(p)
 	}
@@ -72,21 +69,43 @@ func (s *Store) ReadKeys(ctx context.Context, session *cli.Session, q KeysQuery)
 	return keys, err
 }
 
-// findKeys returns the point that a query selects. Of several owners, it prefers that of the live bucket.
+// liveOwner returns the cluster and account of a connection, or the zero value if the user may not list streams.
+func liveOwner(ctx context.Context, session *cli.Session) Owner {
+	session.Tolerate("STREAM.LIST")
+	p, err := source{kvclient.Client{Session: session}}.origin(ctx)
+	if err != nil {
+		return Owner{}
+	}
+	return p.owner()
+}
+
+func (q *KeysQuery) options(live Owner) *RestoreOptions {
+	return &RestoreOptions{From: q.From, Backup: q.Backup, To: q.Time, Streams: []string{q.stream()}, Notify: q.Notify, account: live.Account}
+}
+
+// preferOwner narrows a catalog to one owner's backups. Of several owners, it prefers that of the live bucket.
+func (s *Store) preferOwner(c *catalog, o *RestoreOptions, live Owner) (*catalog, error) {
+	if o.From == "" && live != (Owner{}) && slices.ContainsFunc(c.of(live).committed(), o.mayUse) {
+		o.From = live.String()
+	}
+	return s.chooseOwner(c, o)
+}
+
+// findKeys returns the point that a query selects.
 func (s *Store) findKeys(ctx context.Context, q *KeysQuery, live Owner) (*point, error) {
 	c, err := s.awaitCheckpoint(ctx, q, live)
 	if err != nil {
 		return nil, err
 	}
-	o := &RestoreOptions{From: q.From, Backup: q.Backup, To: q.Time, Streams: []string{q.stream()}, Notify: q.Notify, account: live.Account}
+	o := q.options(live)
 	if len(c.heads)+len(c.damaged) == 0 {
 		return s.findSingle(ctx, q, o)
 	}
-	if o.From == "" && live != (Owner{}) && slices.ContainsFunc(c.of(live).committed(), o.mayUse) {
-		o.From = live.String()
-	}
-	if c, err = s.chooseOwner(c, o); err != nil {
+	if c, err = s.preferOwner(c, o, live); err != nil {
 		return nil, err
+	}
+	if q.Before {
+		return s.findBefore(ctx, c, o, q)
 	}
 	if q.Revision != nil {
 		return s.findRevision(ctx, c, o, *q.Revision)
@@ -124,7 +143,7 @@ func (s *Store) awaitCheckpoint(ctx context.Context, q *KeysQuery, live Owner) (
 			return c, nil
 		}
 		if first {
-			q.Notify("waiting for the continuous backup to save that moment")
+			q.Notify("waiting for the continuous backup to save the latest changes")
 		}
 		if !loop.Sleep(ctx, checkpointPoll) {
 			return nil, ctx.Err()
@@ -132,8 +151,8 @@ func (s *Store) awaitCheckpoint(ctx context.Context, q *KeysQuery, live Owner) (
 	}
 }
 
-// findSingle returns the point of a single-stream backup, if that is not later than the queried moment.
-func (s *Store) findSingle(ctx context.Context, q *KeysQuery, o *RestoreOptions) (*point, error) {
+// singleOf returns the point of a single-stream backup.
+func (s *Store) singleOf(ctx context.Context, o *RestoreOptions) (*point, error) {
 	archives, err := s.findSingles(ctx, "", 1)
 	if err != nil {
 		return nil, err
@@ -145,7 +164,18 @@ func (s *Store) findSingle(ctx context.Context, q *KeysQuery, o *RestoreOptions)
 	if err != nil {
 		return nil, err
 	}
-	p := points[0]
+	return points[0], nil
+}
+
+// findSingle returns the point of a single-stream backup, if that is not later than the queried moment.
+func (s *Store) findSingle(ctx context.Context, q *KeysQuery, o *RestoreOptions) (*point, error) {
+	p, err := s.singleOf(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	if q.Before {
+		return q.lastStateBefore([]*point{p})
+	}
 	if q.Revision != nil && *q.Revision != p.segment.last || q.Revision == nil && q.Time.Before(p.asOf) {
 		return nil, cli.WithHints(errNotCovered(fmt.Sprintf("%s has only one state of the bucket", s.Target), time.Time{}, time.Time{}),
 			"to use it: --to "+Timestamp(p.asOf))
@@ -217,13 +247,19 @@ func (s *Store) timeOf(ctx context.Context, seg *segment, revision uint64) (at t
 	return at, err
 }
 
+// accepts reports whether the live bucket descends from a segment, or the query has named its source.
+func (q *KeysQuery) accepts(seg *segment) bool {
+	saved := seg.history()
+	return saved == nil || q.From != "" || q.Backup != "" ||
+		slices.ContainsFunc(q.Live.History.Line(), func(h api.History) bool { return h.ID == saved.ID })
+}
+
 // checkEpoch refuses a point that has no keys to offer, or that the live bucket does not descend from.
 func (q *KeysQuery) checkEpoch(p *point) error {
-	switch saved := p.segment.history(); {
+	switch {
 	case p.segment.Config.Mirror != nil:
 		return fmt.Errorf("bucket %s was a mirror then, so the backup has none of its keys; choose a time after its promotion", q.Live.Name)
-	case saved == nil, q.From != "", q.Backup != "":
-	case !slices.ContainsFunc(q.Live.History.Line(), func(h api.History) bool { return h.ID == saved.ID }):
+	case !q.accepts(p.segment):
 		return &cli.Error{Code: cli.ExitConflict, Hints: []string{"to roll back to its keys anyway, add: --backup " + cli.Words(p.backup)},
 			Err: fmt.Errorf("the backup as of %s is of another bucket named %s, which was deleted or is in another cluster or account",
 				Timestamp(p.asOf), q.Live.Name)}

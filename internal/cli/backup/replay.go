@@ -18,6 +18,7 @@ type point struct {
 	cutoff  time.Time // zero: the end of the segment
 	asOf    time.Time
 	upTo    uint64 // the last revision to include, of several with the time cutoff; 0: all
+	before  uint64 // the first revision to exclude, whatever its time; 0: none
 	earlier []EarlierHistory
 
 	// horizon is the earliest time to which any stream of the same restore is restored, or zero. Consumers must not be
@@ -27,6 +28,9 @@ type point struct {
 
 // includes reports whether a change at a log time precedes the point.
 func (p *point) includes(nanos int64) bool { return p.cutoff.IsZero() || nanos <= p.cutoff.UnixNano() }
+
+// reaches reports whether a revision, or a removal directly after it, can precede the point.
+func (p *point) reaches(revision uint64) bool { return p.before == 0 || revision < p.before }
 
 // files returns the data files that must be read, in order, to restore the stream to p.
 func (p *point) files() (files []*file) {
@@ -146,7 +150,7 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 			}
 		}
 		for ; len(removals) > 0 && removals[0].After < seq; removals = removals[1:] {
-			if p.includes(removals[0].Time) && (p.upTo == 0 || removals[0].After < p.upTo) {
+			if p.includes(removals[0].Time) && p.reaches(removals[0].After) && (p.upTo == 0 || removals[0].After < p.upTo) {
 				st.model.purge(&removals[0])
 			}
 		}
@@ -155,7 +159,7 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 		if skipTo(m.Seq); m.Seq != next {
 			return damaged(f.Name, "invalid: revision %d does not continue revision %d", m.Seq, next-1)
 		}
-		if next++; p.includes(m.Time) && (p.upTo == 0 || m.Seq <= p.upTo) {
+		if next++; p.includes(m.Time) && p.reaches(m.Seq) && (p.upTo == 0 || m.Seq <= p.upTo) {
 			if st.model.apply(m); len(p.segment.Config.Sources) > 0 {
 				st.sources.copied(f, m)
 			}

@@ -39,7 +39,7 @@ func (c AsOf) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry
 	}
 	all, err := c.lastOf(ctx, b, keys)
 	if err == nil && c.Revision > 0 {
-		err = c.checkComplete(ctx, keys[0])
+		err = c.checkComplete(ctx, b, keys[0])
 	}
 	if errors.Is(err, errRemoved) && b.Retains() {
 		return c.past().Get(ctx, keys)
@@ -136,7 +136,7 @@ func (c AsOf) Keys(ctx context.Context, filter string, values bool) ([]jetstream
 		return nil
 	})
 	if err == nil {
-		err = c.checkComplete(ctx, filter)
+		err = c.checkComplete(ctx, b, filter)
 	}
 	all := slices.Collect(maps.Values(last))
 	if errors.Is(err, errRemoved) && b.Retains() {
@@ -158,7 +158,7 @@ var errRemoved = errors.New("can no longer be reconstructed")
 // checkComplete verifies that the bucket's state at the requested revision can still be reconstructed. The latest
 // revision always passes. An older one fails if any value up to that revision has been removed: the value may have been
 // part of that state, and the server does not record when it was removed.
-func (c AsOf) checkComplete(ctx context.Context, filter string) error {
+func (c AsOf) checkComplete(ctx context.Context, b *natskv.Bucket, filter string) error {
 	bucket, revision := c.Bucket, c.Revision
 	s, err := c.JS.Stream(ctx, kv.StreamName(bucket))
 	if err != nil {
@@ -187,8 +187,11 @@ func (c AsOf) checkComplete(ctx context.Context, filter string) error {
 	if missing == 0 || revision < missing {
 		return nil
 	}
+	if b.Retains() {
+		return errRemoved // The caller reads the window instead.
+	}
 	hint := fmt.Sprintf("%s keeps %d values per key; to keep more from now on: cleat kv edit %s --history 64", bucket, info.Config.MaxMsgsPerSubject, bucket)
 	return &cli.Error{Code: cli.ExitNotFound,
-		Hints: []string{c.past().BackupHint(&info.Config, filter), hint, "show a key's history: cleat kv history " + bucket + " KEY"},
+		Hints: append(c.past().unknownHints(ctx, b, filter), hint, "show a key's history: cleat kv history "+bucket+" KEY"),
 		Err:   fmt.Errorf("revision %d of %s %w, because revision %d was removed", revision, bucket, errRemoved, missing)}
 }

@@ -1,6 +1,7 @@
 package kvclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,8 @@ type ChangeOptions struct {
 
 	// OnCutoff, if set, is called at the end with the start of the retention window, if earlier changes may be missing.
 	OnCutoff func(time.Time)
+	// OnGap, if set, is called between the changes for each range of revisions in which others may be missing.
+	OnGap func(api.RevisionRange)
 }
 
 func (o *ChangeOptions) request() api.ReadAtRequest {
@@ -34,19 +37,24 @@ func (o *ChangeOptions) request() api.ReadAtRequest {
 	return req
 }
 
+// Start returns the revision and the time at which the list starts. At least one of them is zero.
+func (o *ChangeOptions) Start(b *natskv.Bucket) (from uint64, since time.Time) {
+	if o.Since.when.Ago > 0 {
+		return 0, b.Info.TimeStamp.Add(-o.Since.when.Ago)
+	}
+	return o.request().Changes.From, o.Since.when.Time
+}
+
 // Events returns the purges and edits that belong in a list of changes, oldest first.
 func (o *ChangeOptions) Events(ctx context.Context, b *natskv.Bucket, filter string) ([]api.BucketEvent, error) {
-	since, from := o.Since.when.Time, o.request().Changes.From
-	if o.Since.when.Ago > 0 {
-		since = b.Info.TimeStamp.Add(-o.Since.when.Ago)
-	}
+	from, since := o.Start(b)
 	events, err := b.Events(ctx, filter)
 	return slices.DeleteFunc(events, func(e api.BucketEvent) bool { return e.After < from || e.Time.Before(since) }), err
 }
 
-// list calls fn for the changes that the server lists for req.
-func (o *ChangeOptions) list(ctx context.Context, b *natskv.Bucket, filter string, req api.ReadAtRequest, fn func(*Entry) error) error {
-	cutoff, err := b.Changes(ctx, filter, req, func(e *api.PastEntry) error { return fn(pastEntry(b.Name, e)) })
+// pages calls fn for the pages that the server lists for req.
+func (o *ChangeOptions) pages(ctx context.Context, b *natskv.Bucket, filter string, req api.ReadAtRequest, fn func(*api.ReadAtResponse) error) error {
+	cutoff, err := b.ChangePages(ctx, filter, req, fn)
 	if err == nil && !cutoff.IsZero() && o.OnCutoff != nil {
 		o.OnCutoff(cutoff)
 	}
@@ -59,41 +67,79 @@ const scannedChangesMax = 1000
 // LastChanges is like Changes with o.Retained, but lists only the last n revisions. It reads them all only if the server
 // cannot start at the newest.
 func (c Client) LastChanges(ctx context.Context, b *natskv.Bucket, filter string, o ChangeOptions, n int, fn func(*Entry) error) error {
+	if b.Retains() || b.Info.State.Msgs > scannedChangesMax {
+		if err := o.listBackward(ctx, b, filter, n, fn); !WindowUnreadable(err) {
+			return err
+		}
+	}
+	o.Retained = true
+	return o.Last(n, fn, func(o ChangeOptions, keep func(*Entry) error) error { return c.Changes(ctx, b, filter, o, keep) })
+}
+
+func (o *ChangeOptions) listBackward(ctx context.Context, b *natskv.Bucket, filter string, n int, fn func(*Entry) error) error {
 	var last []*Entry
-	keep := func(e *Entry) error {
+	gaps, req := Gaps{Report: o.OnGap}, o.request()
+	req.Last = n
+	err := o.pages(ctx, b, filter, req, func(page *api.ReadAtResponse) error {
+		for i := range page.Entries {
+			last = append(last, pastEntry(b.Name, &page.Entries[i]))
+		}
+		o.addMissing(&gaps, b, filter, page)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	slices.Reverse(last)
+	slices.SortFunc(gaps.pending, func(a, b api.RevisionRange) int { return cmp.Compare(a.From, b.From) })
+	return gaps.replay(last, len(last) == n, fn)
+}
+
+// Last calls fn for the last n of the changes that list finds, and o.OnGap for the gaps among them.
+func (o ChangeOptions) Last(n int, fn func(*Entry) error, list func(ChangeOptions, func(*Entry) error) error) error {
+	var last []*Entry
+	gaps := Gaps{Report: o.OnGap}
+	o.OnGap = func(gap api.RevisionRange) { gaps.Add(gap) }
+	err := list(o, func(e *Entry) error {
 		last = append(last[max(0, len(last)+1-n):], e)
 		return nil
+	})
+	if err != nil {
+		return err
 	}
-	req, err := o.request(), natskv.ErrNoChanges
-	if req.Last = n; b.Retains() || b.Info.State.Msgs > scannedChangesMax {
-		err = o.list(ctx, b, filter, req, keep)
-		slices.Reverse(last)
-	}
-	if WindowUnreadable(err) {
-		last, o.Retained = nil, true
-		err = c.Changes(ctx, b, filter, o, keep)
-	}
-	for i := 0; err == nil && i < len(last); i++ {
-		err = fn(last[i])
-	}
-	return err
+	return gaps.replay(last, len(last) == n, fn)
 }
 
 // Changes calls fn, in revision order, for the revisions of the keys that match filter.
-func (c Client) Changes(ctx context.Context, b *natskv.Bucket, filter string, o ChangeOptions, fn func(*Entry) error) error {
-	since, req := o.Since.when, o.request()
+func (c Client) Changes(ctx context.Context, b *natskv.Bucket, filter string, o ChangeOptions, fn func(*Entry) error) (err error) {
+	gaps := Gaps{Report: o.OnGap}
 	if o.Retained && b.Retains() {
-		return o.list(ctx, b, filter, req, fn)
-	}
-	if since.Ago > 0 {
-		since.Time = b.Info.TimeStamp.Add(-since.Ago)
-	}
-	return c.Scan(ctx, b, filter, WatchOptions{History: true, NoValues: o.NoValues}, func(e jetstream.KeyValueEntry) error {
-		if e.Revision() < req.Changes.From || e.Created().Before(since.Time) {
+		err = o.pages(ctx, b, filter, o.request(), func(page *api.ReadAtResponse) error {
+			o.addMissing(&gaps, b, filter, page)
+			for i := range page.Entries {
+				gaps.Reach(page.Entries[i].Revision)
+				if err := fn(pastEntry(b.Name, &page.Entries[i])); err != nil {
+					return err
+				}
+			}
 			return nil
-		}
-		return fn(e.(*Entry))
-	})
+		})
+	} else {
+		from, since := o.Start(b)
+		gaps.guess(b, filter, from, b.Info.State.LastSeq)
+		err = c.Scan(ctx, b, filter, WatchOptions{History: true, NoValues: o.NoValues}, func(e jetstream.KeyValueEntry) error {
+			if e.Revision() < from || e.Created().Before(since) {
+				gaps.Skip(e.Revision())
+				return nil
+			}
+			gaps.Reach(e.Revision())
+			return fn(e.(*Entry))
+		})
+	}
+	if err == nil {
+		gaps.End()
+	}
+	return err
 }
 
 // WindowUnreadable reports whether Changes failed because the server cannot list its retention window, or the user may

@@ -2,6 +2,7 @@ package kvclient
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -61,6 +62,14 @@ func newEntry(bucket string, e *natskv.Entry) *Entry {
 	txn := api.BatchRange(e.Revision, e.Header.Get(header.BatchID), e.Header.Get(header.BatchSequence), e.Header.Get(header.BatchCommit))
 	return &Entry{Writer: api.ParseWriter(e.Header.Get(api.HeaderWriter)), Message: e.Header.Get(api.HeaderMessage),
 		TTL: e.Header.Get(jetstream.MsgTTLHeader), Leased: leased, Transaction: txn, bucket: bucket, entry: *e}
+}
+
+// SavedEntry returns the entry of a message in a backup, without its value.
+func SavedEntry(bucket, key string, revision uint64, created time.Time, block []byte, erased bool) *Entry {
+	op := kv.OperationOf(block)
+	return pastEntry(bucket, &api.PastEntry{Key: key, Revision: revision, Created: created, Deleted: op != kv.Put, Purge: op == kv.Purge,
+		Erased: erased, Writer: api.ParseWriter(string(header.Get(block, api.HeaderWriter))),
+		Message: strings.TrimSpace(string(header.Get(block, api.HeaderMessage))), Transaction: api.BatchRangeOf(revision, block)})
 }
 
 func pastEntry(bucket string, e *api.PastEntry) *Entry {

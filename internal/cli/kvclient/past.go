@@ -21,9 +21,10 @@ import (
 // converts a relative time such as "10m ago" to an absolute one, so all reads with one Moment see the same state. The
 // zero value selects the present.
 type Moment struct {
-	text string
-	when cli.When
-	req  api.ReadAtRequest
+	text   string
+	when   cli.When
+	req    api.ReadAtRequest
+	before uint64 // the change that the moment precedes, if it was given that way
 
 	txn    *api.Transaction // that wrote the revision; it selects the keys of all reads so far
 	warned bool             // of a split transaction
@@ -51,10 +52,42 @@ func (m *Moment) Type() string { return "TIME|REVISION" }
 // String returns the moment in a form that Set accepts. Once the moment has been used to read a bucket, a relative time
 // such as "10m ago" is shown as an absolute one.
 func (m *Moment) String() string {
-	if m.req.Time != nil {
+	if m.req.Time != nil && m.before == 0 {
 		return m.req.Time.Format(time.RFC3339Nano)
 	}
 	return m.text
+}
+
+// Flag returns the flag of kv rollback that selects the moment, and its value.
+func (m *Moment) Flag() []string {
+	if m.before > 0 {
+		return []string{"--before", strconv.FormatUint(m.before, 10)}
+	}
+	return []string{"--to", strings.TrimPrefix(m.String(), "revision ")}
+}
+
+// MomentBefore returns the moment just before a revision, or before its whole transaction. Its String is only for people.
+func MomentBefore(revision uint64) *Moment {
+	return &Moment{text: fmt.Sprint("the state before revision ", revision), before: revision, req: api.ReadAtRequest{Before: revision}}
+}
+
+// Before returns the argument of MomentBefore, or 0.
+func (m *Moment) Before() uint64 { return m.before }
+
+// FirstUndone returns the first revision after the moment, or 0 if the bucket has not been read at it.
+func (m *Moment) FirstUndone() uint64 {
+	if m.req.Revision == nil {
+		return 0
+	}
+	return *m.req.Revision + 1
+}
+
+// revision returns the revision by which the moment was given, if it was.
+func (m *Moment) revision() (uint64, bool) {
+	if m.req.Revision == nil || m.req.Time != nil {
+		return 0, false
+	}
+	return *m.req.Revision, true
 }
 
 // Set parses a revision or a time; see cli.ParseTime.
@@ -76,8 +109,8 @@ func (m *Moment) Set(text string) error {
 
 // Resolve returns the moment as a revision, or else as a time. It fixes a relative time, measured from now.
 func (m *Moment) Resolve(now time.Time) (revision *uint64, at time.Time) {
-	if m.req.Revision != nil && m.req.Time == nil {
-		return m.req.Revision, at
+	if revision, ok := m.revision(); ok {
+		return &revision, at
 	}
 	if m.req.Time == nil {
 		m.req.Time, m.req.Ago = new(m.when.At(now).UTC()), 0
@@ -85,7 +118,7 @@ func (m *Moment) Resolve(now time.Time) (revision *uint64, at time.Time) {
 	return nil, m.req.Time.UTC()
 }
 
-// Past reads a bucket as it was at a time or revision within its retention window.
+// Past reads a bucket as it was at a time or revision that its server still knows.
 type Past struct {
 	Client
 	Bucket string
@@ -95,50 +128,48 @@ type Past struct {
 func (c Past) open(ctx context.Context, filter string) (*natskv.Bucket, error) {
 	b, err := natskv.Open(ctx, c.JS, c.Bucket)
 	if err == nil && !b.Retains() {
-		err = c.notRetained(b, filter)
+		err = c.notRetained(ctx, b, filter)
 	}
 	return b, Explain(err, c.Bucket, "")
 }
 
-func (c Past) notRetained(b *natskv.Bucket, filter string) error {
+func (c Past) notRetained(ctx context.Context, b *natskv.Bucket, filter string) error {
 	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("bucket %s has no retention window", c.Bucket),
-		Hints: []string{c.BackupHint(&b.Info.Config, filter), "retain past revisions from now on: cleat kv edit " + c.Bucket + " --retain 24h"}}
+		Hints: append(c.unknownHints(ctx, b, filter), "retain past revisions from now on: cleat kv edit "+c.Bucket+" --retain 24h")}
 }
 
-// BackupHint names the command that reaches c.At in a backup, for when the bucket no longer has that state.
-func (c Past) BackupHint(cfg *jetstream.StreamConfig, filter string) string {
-	if cfg.Mirror != nil {
-		return "a backup has no keys of a mirror; use the retention window or a backup of its origin, " + kv.Label(cfg.Mirror.Name)
+// request calls send, which reads the bucket at c.At. It repeats that once if the server does not know Before.
+func (c Past) request(ctx context.Context, b *natskv.Bucket, filter string, send func() error) error {
+	err := send()
+	if c.At.req.Before == 0 || !natskv.HasCode(err, api.ErrInvalidJSON.ErrCode) {
+		return err
 	}
-	to := strings.TrimPrefix(c.At.String(), "revision ")
-	return "a backup may have that state; preview a rollback to it: " + cli.Words(RollbackCommand(c.Bucket, filter, to, "--from-backup", "TARGET")...)
-}
-
-// RollbackCommand returns the words of a rollback's command line.
-func RollbackCommand(bucket, filter, to string, flags ...string) []string {
-	words := []string{"cleat", "kv", "rollback", bucket}
-	if filter != ">" {
-		words = append(words, filter)
+	if err := c.resolveBefore(ctx, b, filter); err != nil {
+		return err
 	}
-	return append(append(words, "--to", to), flags...)
+	return send()
 }
 
-func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.PastEntry, error) {
-	entries, txn, err := b.ReadAt(ctx, filter, &c.At.req)
+func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) (entries []api.PastEntry, err error) {
+	var txn *api.Transaction
+	err = c.request(ctx, b, filter, func() (err error) {
+		entries, txn, err = b.ReadAt(ctx, filter, &c.At.req)
+		return err
+	})
 	c.At.addRead(txn)
 	var refused *jetstream.APIError
 	switch answered := errors.As(err, &refused); {
 	case answered && uint16(refused.ErrorCode) == api.ErrMomentUnavailable.ErrCode:
 		e := &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("bucket %s: %s", c.Bucket, refused.Description)}
 		if strings.Contains(refused.Description, "outside the retention window") { // The same code also refuses the future.
-			e.Hints = []string{c.BackupHint(&b.Info.Config, filter)}
+			e.Hints = c.unknownHints(ctx, b, filter)
 		}
 		return nil, e
 	case answered && uint16(refused.ErrorCode) == api.ErrNotRetained.ErrCode:
-		return nil, c.notRetained(b, filter)
+		return nil, c.notRetained(ctx, b, filter)
 	case natskv.NoSuchRequest(err) && !natskv.Denied(err):
 		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support retention windows"),
-			Hints: []string{c.BackupHint(&b.Info.Config, filter)}}
+			Hints: c.unknownHints(ctx, b, filter)}
 	}
 	return entries, Explain(err, c.Bucket, filter)
 }

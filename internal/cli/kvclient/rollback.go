@@ -110,7 +110,7 @@ func ttlHint(ctx context.Context, b *natskv.Bucket, filter string) string {
 
 func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter string) (*Rollback, error) {
 	if !b.Retains() {
-		return nil, c.notRetained(b, filter)
+		return nil, c.notRetained(ctx, b, filter)
 	}
 	cfg, made := &b.Info.Config, time.Now()
 	c.At.txn = nil // Only this filter counts.

@@ -1,0 +1,66 @@
+package kvclient
+
+import (
+	"math"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// Gaps places the ranges of revisions that a list of changes may lack between its entries.
+type Gaps struct {
+	Report func(api.RevisionRange) // receives at most one range between two entries; may be nil
+
+	pending []api.RevisionRange // oldest first
+	guessed bool                // pending is not the server's answer; see guess
+	oneKey  bool                // the guess ends with the first entry
+}
+
+// Add appends ranges that follow the earlier ones.
+func (g *Gaps) Add(ranges ...api.RevisionRange) { g.pending = append(g.pending, ranges...) }
+
+// Reach reports the gap before the entry that is listed next.
+func (g *Gaps) Reach(revision uint64) {
+	if gap := g.take(revision); gap.From != 0 && g.Report != nil {
+		g.Report(gap)
+	}
+}
+
+// Skip drops the gap before an entry that precedes the list.
+func (g *Gaps) Skip(revision uint64) { g.take(revision) }
+
+// End reports the gap after the last entry.
+func (g *Gaps) End() { g.Reach(math.MaxUint64) }
+
+// take removes the ranges up to an entry, and returns one that spans those before it, or the zero value.
+func (g *Gaps) take(revision uint64) (gap api.RevisionRange) {
+	for len(g.pending) > 0 && g.pending[0].From <= revision {
+		r := &g.pending[0]
+		if r.From < revision {
+			if gap.From == 0 {
+				gap.From = r.From
+			}
+			gap.To = min(r.To, revision-1)
+		}
+		if r.To > revision && !g.oneKey {
+			r.From = revision + 1
+		} else {
+			g.pending = g.pending[1:]
+		}
+	}
+	return gap
+}
+
+// replay lists entries with their gaps. If limited is set, the list starts with the first entry.
+func (g *Gaps) replay(entries []*Entry, limited bool, fn func(*Entry) error) error {
+	if limited {
+		g.Skip(entries[0].Revision())
+	}
+	for _, e := range entries {
+		g.Reach(e.Revision())
+		if err := fn(e); err != nil {
+			return err
+		}
+	}
+	g.End()
+	return nil
+}
