@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/cli/kvdiff"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -173,14 +174,22 @@ func showPlan(r *clientRun, changes []kvclient.Change, wanted int, withValues bo
 			continue
 		}
 		var values []string
+		var before []byte // nil if there is no value
 		if c.Exists() {
-			values = append(values, preview(c.Before.Value()))
+			before = append([]byte{}, c.Before.Value()...)
+			values = append(values, preview(before))
 		}
 		if c.After != nil {
 			values = append(values, preview(c.After))
 		}
 		if keyfile.Outline(c.Key, c.After) != nil {
 			values = []string{"the file's names, order and types"}
+		} else if lines := kvdiff.Preview(before, c.After); lines != nil {
+			r.out.Printf("%s %s:\n", marks[c.Kind()], c.Key)
+			for _, line := range lines {
+				r.out.Printf("    %s\n", line)
+			}
+			continue
 		}
 		r.out.Printf("%s %s: %s\n", marks[c.Kind()], c.Key, strings.Join(values, " -> "))
 	}
