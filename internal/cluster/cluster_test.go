@@ -66,6 +66,9 @@ func start(t *testing.T, o Options) *Cluster {
 		o.OnFatal = func(err error) { t.Errorf("fatal: %v", err) }
 	}
 	c := New(o)
+	if disk, ok := o.FS.(*spoiler); ok {
+		disk.intercept(c)
+	}
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -146,16 +146,8 @@ func (e env) route(o replica.Outgoing) (server uint64) {
 const raftFrameBytes = 4 << 20
 
 // Install installs a received snapshot into the replica's state machine, in the background.
-func (e env) Install(r *replica.Replica, token []byte, done func(error)) {
-	s := e.c.snapshots
-	a := s.redeem(string(token))
-	if a == nil {
+func (e env) Install(_ *replica.Replica, token []byte, done func(error)) {
+	if !e.c.snapshots.claim(string(token), done) {
 		done(errors.New("the received snapshot no longer exists"))
-		return
 	}
-	e.c.Go(func() {
-		err := s.installFile(r, a.Path)
-		a.Done(err)
-		done(err)
-	})
 }

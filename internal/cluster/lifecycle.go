@@ -74,8 +74,8 @@ func (c *Cluster) start() (err error) {
 	if err = c.joiner.Identify(); err != nil {
 		return err
 	}
-	if err = c.snapshots.transfers.Prepare(); err != nil {
-		return err
+	if err = o.FS.RemoveAll(filepath.Join(o.Dir, host.SnapshotDir)); err != nil { // Releases up to 0.7 spooled snapshots there.
+		return fmt.Errorf("remove incomplete snapshot transfers: %w", err)
 	}
 	if o.Route == nil {
 		return c.open(c.joiner.Standalone())

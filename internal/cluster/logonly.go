@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
@@ -51,9 +52,9 @@ func (rp *repairer) advanceLogOnly(s *Stream, j *repairJob) {
 		s.shard.Call(r.GiveUpKept)
 	}
 	s.shard.Call(r.Compact)
-	if !j.rebuilding {
+	if j.rebuilding == nil || !j.rebuilding.received.Load() {
 		rp.requestSnapshot(s, j, r)
-		if s.stateIsGone(j.id) && rp.opener.isCurrent() && !rp.peers.Understands(meta.FormatRefound) { // Otherwise strandedWatch handles it.
+		if j.rebuilding == nil && s.stateIsGone(j.id) && rp.opener.isCurrent() && !rp.peers.Understands(meta.FormatRefound) { // Otherwise strandedWatch handles it.
 			rp.markLost(s, j.id, errStateGone)
 		}
 	}
@@ -73,7 +74,7 @@ func (s *Stream) stateIsGone(self uint64) bool {
 // group. It returns false if the replica needs a snapshot instead.
 func (rp *repairer) replayFromGenesis(s *Stream, j *repairJob) bool {
 	st, ok := rp.host.Log.State(s.id)
-	if !ok || st.Damage != nil || !s.Assignment().Founded(j.id) || st.First > replica.GenesisIndex+1 || j.rebuilding {
+	if !ok || st.Damage != nil || !s.Assignment().Founded(j.id) || st.First > replica.GenesisIndex+1 || j.rebuilding != nil {
 		return false
 	}
 	// A replica that an operator has discarded must copy the one that was kept, unless all were discarded.
@@ -143,62 +144,91 @@ func (rp *repairer) sendSnapshot(g *group, r *replica.Replica, to, member uint64
 	return err == nil || errors.Is(err, errStateUnderWay)
 }
 
-// rebuild installs a received snapshot into new storage, in the background. The reconciler calls it.
-func (rp *repairer) rebuild(x *arrivedState) {
-	s, j := x.s, rp.job(x.s)
-	if j == nil || j.state != repair.LogOnly || j.id != x.r.ID() || s.gone.Load() || j.rebuilding || !s.health.get().Established() {
-		x.a.Done(errors.New("the snapshot is no longer needed"))
-		return
-	}
-	store, err := rp.stores.get(storeOf(s.Config()))
-	if err == nil {
-		err = replica.Fits(rp.host.Log, s.id, replica.Entry{Index: x.at.GetIndex(), Term: x.at.GetTerm()})
-	}
-	if err != nil {
-		x.a.Done(err)
-		j.sourceSeen = time.Time{} // Another member may have a newer snapshot.
-		return
-	}
-	j.rebuilding = true
-	l := s.newLocal(j.id)
-	rp.host.Go(func() {
-		err := rp.installSnapshot(s, l, store, x.a.Path)
-		x.a.Done(err)
-		select {
-		case rp.rebuilt <- &rebuiltState{s: s, j: j, l: l, err: err}:
-		case <-rp.host.Ctx.Done():
-			if l.engine != nil {
-				s.report(l.engine.Close())
-			}
-		}
-	})
+// rebuildRequest is a snapshot for a log-only replica. The goroutine that receives it borrows the replica's storage from
+// the reconciler, with beginRebuild, and returns it with finishRebuild.
+type rebuildRequest struct {
+	s        *Stream
+	member   uint64
+	granted  chan error
+	finished chan *rebuildRequest
+	received atomic.Bool // the snapshot has arrived and is verified, so no other needs to be requested
+
+	// Set by beginRebuild.
+	j     *repairJob
+	l     *local
+	store storage.Store
+
+	err error // of the transfer and the installation
 }
 
-// installSnapshot replaces a replica's storage with the state in a snapshot file.
-func (rp *repairer) installSnapshot(s *Stream, l *local, store storage.Store, path string) error {
-	err := store.Drop(l.name)
+// receiveLogOnly stores a snapshot in new storage, and hands that to the reconciler.
+func (s *snapshots) receiveLogOnly(in *inbound) error {
+	x := &rebuildRequest{s: in.g.stream, member: in.r.ID(), granted: make(chan error, 1)}
+	select {
+	case s.forLogOnly <- x:
+	case <-s.host.Ctx.Done():
+		return s.host.Ctx.Err()
+	}
+	if err := <-x.granted; err != nil {
+		return err
+	}
+	err := x.install(in)
+	x.err = err
+	select {
+	case x.finished <- x:
+	case <-s.host.Ctx.Done():
+		if x.l.engine != nil {
+			x.s.report(x.l.engine.Close())
+		}
+	}
+	return err
+}
+
+// beginRebuild lends a log-only replica's storage to an arriving snapshot, or refuses it. The reconciler calls it.
+func (rp *repairer) beginRebuild(x *rebuildRequest) (err error) {
+	s, j := x.s, rp.job(x.s)
+	if j == nil || j.state != repair.LogOnly || j.id != x.member || s.gone.Load() || j.rebuilding != nil || !s.health.get().Established() {
+		return errors.New("the snapshot is no longer needed")
+	}
+	if x.store, err = rp.stores.get(storeOf(s.Config())); err != nil {
+		j.sourceSeen = time.Time{}
+		return err
+	}
+	x.j, x.l, x.finished = j, s.newLocal(j.id), rp.rebuilt
+	j.rebuilding = x
+	return nil
+}
+
+// install replaces the replica's storage with the arriving snapshot.
+func (x *rebuildRequest) install(in *inbound) error {
+	l := x.l
+	err := x.store.Drop(l.name)
 	if err != nil {
 		return err
 	}
-	if l.engine, err = store.Open(l.name, engineOptions(s.Config())); err != nil {
+	if l.engine, err = x.store.Open(l.name, engineOptions(x.s.Config())); err != nil {
 		return err
 	}
 	if l.machine, err = stream.Open(l.engine, replica.Entry{}); err != nil {
 		return err
 	}
-	f, err := rp.host.Options.FS.Open(path)
+	staged, _, err := in.stage(l.machine)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	return l.machine.InstallSnapshot(f)
+	defer staged.Discard()
+	x.received.Store(true)
+	if err := replica.Fits(in.s.host.Log, x.s.id, replica.Entry(staged.Applied())); err != nil {
+		return err
+	}
+	return l.machine.InstallStaged(staged)
 }
 
 // finishRebuild reopens a log-only replica with its rebuilt storage. The reconciler calls it.
-func (rp *repairer) finishRebuild(x *rebuiltState) {
+func (rp *repairer) finishRebuild(x *rebuildRequest) {
 	s, j, err := x.s, x.j, x.err
-	if !s.gone.Load() && rp.job(s) == j {
-		j.rebuilding = false
+	j.rebuilding = nil
+	if !s.gone.Load() && rp.job(s) == j && x.received.Load() { // The sender logs and retries a failed transfer.
 		if err == nil {
 			s.closeReplica() // Keeps the log from changing.
 			err = replica.Fits(rp.host.Log, s.id, x.l.machine.Applied())
@@ -212,11 +242,11 @@ func (rp *repairer) finishRebuild(x *rebuiltState) {
 			rp.resume(s)
 			return
 		}
-		j.sourceSeen = time.Time{}
+		j.sourceSeen = time.Time{} // Another member may have a newer snapshot.
 		s.logger().Error("Failed to rebuild replica from a snapshot; retrying", "replica", j.id, "error", err)
 	}
 	if x.l.engine != nil {
-		err = x.l.engine.Close()
+		s.report(x.l.engine.Close())
 	}
-	s.report(errors.Join(err, rp.stores.dropStorage(x.l)))
+	s.report(rp.stores.dropStorage(x.l))
 }

@@ -40,7 +40,7 @@ func (rc *reconciler) reconcileLoop() {
 			rc.c.repairer.handleAnswer(answer)
 			continue
 		case x := <-rc.c.snapshots.forLogOnly:
-			rc.c.repairer.rebuild(x)
+			x.granted <- rc.c.repairer.beginRebuild(x)
 			continue
 		case x := <-rc.c.repairer.rebuilt:
 			rc.c.repairer.finishRebuild(x)

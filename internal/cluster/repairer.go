@@ -39,7 +39,7 @@ type repairer struct {
 	jobs      map[wal.GroupID]*repairJob
 
 	answers chan *repairFrame
-	rebuilt chan *rebuiltState
+	rebuilt chan *rebuildRequest
 }
 
 // opener is the repairer's view of the reconciler.
@@ -63,17 +63,17 @@ type repairJob struct {
 	requested time.Time  // when a replacement was last requested
 
 	// For a log-only replica.
-	rebuilding bool      // a snapshot is being installed
-	asked      int       // number of members asked for a snapshot
-	from       uint64    // the server asked most recently
-	sourceSeen time.Time // when that server was first asked, or last reported that it is sending
+	rebuilding *rebuildRequest // the snapshot that is being received or installed, or nil
+	asked      int             // number of members asked for a snapshot
+	from       uint64          // the server asked most recently
+	sourceSeen time.Time       // when that server was first asked, or last reported that it is sending
 }
 
 func newRepairer(h *host.Host, p *peers.Peers, reg *registry, st *stores, sn *snapshots, ledger *quota.Ledger, o opener, quorumLossAfter time.Duration) *repairer {
 	rp := &repairer{
 		host: h, peers: p, registry: reg, stores: st, snapshots: sn, ledger: ledger, opener: o,
 		diagnoser: newQuorumDiagnoser(h, p, quorumLossAfter), jobs: make(map[wal.GroupID]*repairJob),
-		answers: make(chan *repairFrame, answersMax), rebuilt: make(chan *rebuiltState),
+		answers: make(chan *repairFrame, answersMax), rebuilt: make(chan *rebuildRequest),
 	}
 	rp.stranded = newStrandedWatch(p, reg, rp.queue)
 	return rp
@@ -189,14 +189,6 @@ func (rp *repairer) staysVoter(s *Stream, err error) bool {
 		(errors.Is(err, replica.ErrStateLost) || errors.As(err, &engine))
 }
 
-// rebuiltState is the result of installing a snapshot into new storage.
-type rebuiltState struct {
-	s   *Stream
-	j   *repairJob
-	l   *local
-	err error
-}
-
 // handle passes an event to a replica's health state machine and performs the resulting actions. It logs each
 // deterioration, and the first of consecutive failures.
 func (rp *repairer) handle(s *Stream, e repair.Event) error {
@@ -239,7 +231,7 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 		}
 		s.logger().Info("Quarantined replica data until an operator removes it", "replica", l.id, "dir", filepath.Join(rp.host.Options.Dir, host.DamagedDir))
 	case repair.DropStorage:
-		if j := rp.jobs[s.id]; j == nil || !j.rebuilding { // Otherwise finishRebuild drops it.
+		if j := rp.jobs[s.id]; j == nil || j.rebuilding == nil { // Otherwise finishRebuild drops it.
 			return rp.stores.dropStorage(l)
 		}
 	case repair.WriteEntries:

@@ -14,7 +14,9 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/transfer"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/memory"
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -78,7 +80,7 @@ func testSnapshotCrashEveryStep(t *testing.T) {
 	disk.SetHook(func(op simfs.Op) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if strings.Contains(op.Path, "incoming/") {
+		if op.Writes() && strings.Contains(op.Path, "/"+host.StreamsDir+"/") && strings.Contains(op.Path, "/block-") {
 			incoming++
 		}
 		if incoming > 0 && op.Writes() && !strings.Contains(op.Path, "/meta/") {
@@ -126,9 +128,6 @@ func testSnapshotCrashEveryStep(t *testing.T) {
 			t.Errorf("cut %d, at %s: the replica is lost: %v", k, cut.where, s.health.get().Cause)
 		}
 		c.servers[2].Close()
-		if left, err := cut.disk.List("data/incoming"); err != nil || len(left) > 0 {
-			t.Errorf("cut %d, at %s: %v is left, %v", k, cut.where, left, err)
-		}
 	}
 	if news == 0 || news == len(cuts) {
 		t.Errorf("%d of %d cuts found the new state: not all steps were met", news, len(cuts))
@@ -143,10 +142,24 @@ func testSnapshotCrashEveryStep(t *testing.T) {
 	}
 }
 
-// spoiler is a file system that changes what is written to states that come in, for a while.
+// spoiler is the disk of a server on which arriving snapshots are corrupted for a while; see start.
 type spoiler struct {
 	vfs.FS
-	left atomic.Int32 // so many files
+	left atomic.Int32 // so many snapshots
+}
+
+// intercept makes a server that has not started lose the first byte of those snapshots.
+func (s *spoiler) intercept(c *Cluster) {
+	sn := c.snapshots
+	sn.transfers = transfer.New(transfer.Options{
+		Post: sn.post, Go: c.Go, Ctx: c.Ctx, Admit: sn.admit,
+		Consume: func(a *transfer.Arrival) error {
+			if s.left.Add(-1) >= 0 {
+				_, _ = io.CopyN(io.Discard, a, 1)
+			}
+			return sn.receive(a)
+		},
+	})
 }
 
 // spoilers gives each server one as its disk.
@@ -159,9 +172,16 @@ func (c *trio) spoilers() []*spoiler {
 	return disks
 }
 
-func (s *spoiler) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	f, err := s.FS.Create(name, category)
-	if err == nil && strings.Contains(name, host.SnapshotDir+"/") && s.left.Add(-1) >= 0 {
+// rottingDisk corrupts the next blocks that a stream creates.
+type rottingDisk struct {
+	vfs.FS
+	left atomic.Int32 // so many files
+}
+
+func (s *rottingDisk) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+	_, missing := s.Stat(name)
+	f, err := s.FS.OpenReadWrite(name, category, opts...)
+	if err == nil && missing != nil && strings.Contains(name, host.StreamsDir+"/") && strings.Contains(name, "/block-") && s.left.Add(-1) >= 0 {
 		f = spoiledFile{f}
 	}
 	return f, err
@@ -169,10 +189,19 @@ func (s *spoiler) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 
 type spoiledFile struct{ vfs.File }
 
-func (f spoiledFile) Write(b []byte) (int, error) {
+func (f spoiledFile) WriteAt(b []byte, offset int64) (int, error) {
 	b = bytes.Clone(b)
 	b[len(b)/2] ^= 8
-	return f.File.Write(b)
+	return f.File.WriteAt(b, offset)
+}
+
+// check stages a state and compares it with its message, as a receiver does.
+func check(state io.Reader, trailer []byte) error {
+	staged, err := memory.New().StageSnapshot(state)
+	if err == nil {
+		_, err = snapshotMessage(trailer, staged.Applied())
+	}
+	return err
 }
 
 // A state that is damaged on its way into this server's disk does not get at what is there: the replica
@@ -183,7 +212,7 @@ func TestDamagedSnapshotReplacesNothing(t *testing.T) {
 
 func testDamagedSnapshotReplacesNothing(t *testing.T) {
 	c := prepareTrio(t, 3)
-	disk := &spoiler{FS: vfs.NewMem()}
+	disk := &rottingDisk{FS: vfs.NewMem()}
 	c.fs[2] = disk
 	c.startAll()
 	create(t, c.servers[0], bucket("b", 3, api.FileStorage))
@@ -232,7 +261,7 @@ func TestSnapshotIsCheckedBeforeUse(t *testing.T) {
 		})
 	}
 	whole := state.Bytes()
-	if err := check(nil, bytes.NewReader(whole), message(50, 3)); err != nil {
+	if err := check(bytes.NewReader(whole), message(50, 3)); err != nil {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {
@@ -245,14 +274,14 @@ func TestSnapshotIsCheckedBeforeUse(t *testing.T) {
 		"empty":            {nil, message(50, 3)},
 		"no message":       {whole, nil},
 	} {
-		if err := check(nil, bytes.NewReader(c.state), c.trailer); err == nil {
+		if err := check(bytes.NewReader(c.state), c.trailer); err == nil {
 			t.Errorf("%s: taken for sound", name)
 		}
 	}
 	for i := range whole {
 		spoiled := bytes.Clone(whole)
 		spoiled[i] ^= 0x10
-		if err := check(nil, io.MultiReader(bytes.NewReader(spoiled)), message(50, 3)); err == nil {
+		if err := check(io.MultiReader(bytes.NewReader(spoiled)), message(50, 3)); err == nil {
 			t.Errorf("byte %d changed: taken for sound", i)
 		}
 	}
@@ -316,7 +345,7 @@ func TestStateWithoutItsReceiverIsRefused(t *testing.T) {
 		for member, taken := range map[uint64]bool{1: true, 2: true, 3: true, 4: false} {
 			m := &pb.Message{Type: pb.MsgSnap.Enum(), To: &member}
 			m.Snapshot = &pb.Snapshot{Metadata: &pb.SnapshotMetadata{Index: &at.Index, Term: &at.Term, ConfState: conf}}
-			if err := check(label(1, member), bytes.NewReader(state.Bytes()), peer.AppendMessage(nil, 1, m)); (err == nil) != taken {
+			if err := check(bytes.NewReader(state.Bytes()), peer.AppendMessage(nil, 1, m)); (err == nil) != taken {
 				t.Errorf("for member %d: %v", member, err)
 			}
 		}

@@ -23,6 +23,7 @@ type HealthWarning struct {
 	Peer    string `json:"peer,omitempty"`    // the server that cannot be reached
 	Via     string `json:"via,omitempty"`     // a server that does reach Peer
 	Storage string `json:"storage,omitempty"` // of a quota: "file" or "memory"
+	Bytes   int64  `json:"bytes,omitempty"`   // of a rebuild: the disk space that is missing
 	Warning string `json:"warning"`
 }
 

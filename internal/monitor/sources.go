@@ -284,5 +284,6 @@ const (
 	HealthQuota       = "QUOTA"
 	HealthCertificate = "CERTIFICATE"
 	HealthReload      = "RELOAD"
+	HealthRebuild     = "REBUILD" // a snapshot transfer lacks disk space on this server
 	HealthRestart     = "RESTART" // the server could not rejoin after a restart
 )

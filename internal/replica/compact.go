@@ -31,6 +31,15 @@ type retention struct {
 	kept    map[uint64]uint64 // for each member that is receiving a snapshot, the index after which it needs the log
 	matched map[uint64]uint64 // each member's Match at the last compaction
 	passed  uint64            // on a log-only member, the last committed entry that it skipped
+
+	backlogs map[uint64]backlog // for each member that has installed a snapshot and has not caught up yet
+}
+
+// backlog is the log that a member needs after installing a snapshot: the entries that were written during the transfer.
+// If they were dropped first, it would need another snapshot, and the disk space to hold both.
+type backlog struct {
+	after   uint64 // the snapshot's index, or an earlier one
+	entries uint64 // its length when the snapshot was installed
 }
 
 func (k *retention) logKept() uint64 { return cmp.Or(k.r.cfg.LogKept, keepEntries) }
@@ -151,13 +160,45 @@ func (k *retention) unneeded(durable, keep uint64) uint64 {
 	if !crowded && k.r.cfg.LogKept == 0 {
 		upTo = min(upTo, max(k.replicated(members), stale))
 	}
+	needed := k.backlogStart(members)
 	for _, index := range k.kept { // order: the least counts
-		if crowded {
-			index = max(index, stale)
-		}
-		upTo = min(upTo, index)
+		needed = min(needed, index)
 	}
-	return upTo
+	if crowded {
+		needed = max(needed, stale)
+	}
+	return min(upTo, needed)
+}
+
+// backlogStart returns the lowest index after which a member needs its backlog. It forgets a backlog once the member has
+// caught up, has gone silent, or is twice as far behind.
+func (k *retention) backlogStart(members []Member) uint64 {
+	start, backlogs := uint64(math.MaxUint64), k.backlogs
+	k.backlogs = nil
+	for _, m := range members {
+		b, ok := backlogs[m.ID]
+		has := min(max(b.after, m.Match), k.r.applied)
+		if lag := k.r.applied - has; ok && m.Active && lag > 0 && lag <= 2*b.entries {
+			k.keepBacklog(m.ID, b)
+			start = min(start, has)
+		}
+	}
+	return start
+}
+
+func (k *retention) keepBacklog(member uint64, b backlog) {
+	if k.backlogs == nil {
+		k.backlogs = make(map[uint64]backlog)
+	}
+	k.backlogs[member] = b
+}
+
+// snapshotEnded ends KeepLog. After a successful transfer, the entries stay while the member catches up on them.
+func (k *retention) snapshotEnded(member uint64, installed bool) {
+	if after, ok := k.kept[member]; ok && installed && k.r.applied > after {
+		k.keepBacklog(member, backlog{after: after, entries: k.r.applied - after})
+	}
+	delete(k.kept, member)
 }
 
 // replicated returns the index up to which no member, present or absent, can use this log to catch up. members is empty

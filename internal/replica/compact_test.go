@@ -157,3 +157,51 @@ func TestCompactKeepsLogForAbsentMember(t *testing.T) {
 	r.retention.compactTo(31)
 	check("member behind the start of the log", last-keepEntries)
 }
+
+// The entries that were written during a transfer stay until the receiver has them, however many they are.
+func TestCompactKeepsBacklogAfterSnapshot(t *testing.T) {
+	b := newBench(t, vfs.NewMem())
+	m := b.genesis(7, 1, 2, 3)
+	r := b.open(7, 1, m, 99)
+	r.cfg.LogKept = 2
+	b.elect(r)
+	term := r.Status().Term
+	ack := func(member, index uint64) {
+		resp := message(pb.MsgAppResp, member, 1, term)
+		resp.Index = &index
+		b.shard.Receive(r, resp)
+	}
+	has := r.Status().Applied
+	snapshot := has
+	firstAfter := func(writes int) uint64 {
+		for range writes {
+			o := b.propose(r, "v")
+			b.until("written", func() bool {
+				st, _ := b.log.State(7)
+				ack(2, st.Last)
+				ack(3, has)
+				return o.called > 0
+			})
+		}
+		if err := m.Checkpoint(); err != nil {
+			t.Fatal(err)
+		}
+		b.shard.Call(r.Compact)
+		b.shard.Turn(true)
+		st, _ := b.log.State(7)
+		return st.First
+	}
+	r.retention.KeepLog(3)
+	firstAfter(100)
+	r.ReportSnapshot(3, true)
+	if first := firstAfter(10); first != snapshot+1 {
+		t.Errorf("the log begins at %d after a snapshot at %d", first, snapshot)
+	}
+	has += 50
+	if first := firstAfter(10); first != has+1 {
+		t.Errorf("the log begins at %d while the member has %d", first, has)
+	}
+	if first := firstAfter(200); first <= has+1 {
+		t.Errorf("the log still begins at %d for a member that is stuck", first)
+	}
+}

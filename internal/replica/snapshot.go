@@ -56,7 +56,7 @@ func (r *Replica) ReportSnapshot(member uint64, ok bool) {
 	if r.failed != nil {
 		return
 	}
-	delete(r.retention.kept, member)
+	r.retention.snapshotEnded(member, ok)
 	status := raft.SnapshotFailure
 	if ok {
 		status = raft.SnapshotFinish

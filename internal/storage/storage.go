@@ -172,7 +172,8 @@ type Tx interface {
 	Remove(seq uint64) (bool, error)
 
 	// Erase is Remove that also gets rid of the message's bytes on disk before the next
-	// Checkpoint ends: they are overwritten, or the files that hold them are replaced.
+	// Checkpoint ends: they are overwritten, or the files that hold them are replaced. While a snapshot is being
+	// written, they may stay until the first Checkpoint after it.
 	Erase(seq uint64) (bool, error)
 
 	// SkipTo raises State.LastSeq to seq without storing anything (first_seq, mirrors).
@@ -193,8 +194,8 @@ type Tx interface {
 }
 
 // Engine keeps one stream replica's messages. Reader's methods may be called by any goroutine at
-// any time; each is atomic by itself. So may Freeze and what it returns. Begin is the owner's alone. Checkpoint, Compact and
-// WriteSnapshot are called by background workers, at most one at a time for each engine, and
+// any time; each is atomic by itself. So may Freeze and what it returns, WriteSnapshot and StageSnapshot. Begin is the
+// owner's alone. Checkpoint and Compact are called by background workers, at most one at a time for each engine, and
 // do not hold up Begin, Commit or reads for longer than a few milliseconds.
 //
 // Between Begin and the end of the Tx the owner must not call InstallSnapshot; it may read the
@@ -226,16 +227,18 @@ type Engine interface {
 	// not need. Files go with the next Checkpoint.
 	Compact() (more bool, err error)
 
-	// WriteSnapshot writes the whole state at one position to w, and returns the position.
+	// WriteSnapshot writes the whole state at one position to w, and returns the position. w may block for any time
+	// without delaying another method, but the space of data that is removed meanwhile stays in use; see PinWatcher.
 	WriteSnapshot(w io.Writer) (Applied, error)
 
 	// Freeze holds on to the state as it is now. It takes a moment, whatever there is.
 	Freeze() Frozen
 
-	// InstallSnapshot replaces the whole state by one that WriteSnapshot wrote, durably and
-	// atomically: after a crash either the old state or the new one is there. Readers see the old one until the new
-	// one is whole. Then swap, if it is not nil, is called once with what shows them the new one, which takes a
-	// moment, and has to call it.
+	// StageSnapshot stores and verifies a state that WriteSnapshot wrote, beside the current one and in the engine's own
+	// format. r may block for any time without delaying another method. An error leaves the current state intact.
+	StageSnapshot(r io.Reader) (Staged, error)
+
+	// InstallSnapshot is StageSnapshot followed by Staged.Install.
 	InstallSnapshot(r io.Reader, swap func(publish func())) error
 
 	// Close releases the engine without a checkpoint.

@@ -401,10 +401,22 @@ func (s *Stream) WriteSnapshot(w io.Writer) (replica.Entry, error) {
 	return replica.Entry(at), err
 }
 
-// InstallSnapshot replaces the whole state. Observers recount. Views go on until it is there: it may be large.
+// InstallSnapshot is StageSnapshot followed by InstallStaged.
 func (s *Stream) InstallSnapshot(r io.Reader) error {
+	staged, err := s.StageSnapshot(r)
+	if err != nil {
+		return err
+	}
+	return s.InstallStaged(staged)
+}
+
+// StageSnapshot stores a snapshot beside the current state. Any goroutine may call it.
+func (s *Stream) StageSnapshot(r io.Reader) (storage.Staged, error) { return s.engine.StageSnapshot(r) }
+
+// InstallStaged replaces the whole state with a result of StageSnapshot. Observers recount.
+func (s *Stream) InstallStaged(staged storage.Staged) error {
 	var failed error
-	err := s.engine.InstallSnapshot(r, func(publish func()) {
+	err := staged.Install(func(publish func()) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		publish()

@@ -17,6 +17,7 @@ type space struct {
 	used, free int64
 	segment    int64  // the maximum segment size on this disk
 	staleBelow uint64 // entries in segments before this one are stale
+	stale      int64  // the size of those segments
 }
 
 func (s *space) crowded() bool { return s.used > (s.used+s.free)/crowdedShare }
@@ -35,6 +36,7 @@ func (r *reclaimer) measure() *space {
 	for ; window > 0 && s.staleBelow > w.firstSegment; s.staleBelow-- {
 		window -= f.bytesBetween(s.staleBelow-1, s.staleBelow)
 	}
+	s.stale = f.bytesBetween(w.firstSegment, s.staleBelow)
 	r.space.Store(s)
 	return s
 }
@@ -67,6 +69,14 @@ func (l *Log) Stale(id GroupID) (index uint64) {
 		index = r.last
 	}
 	return index
+}
+
+// StaleBytes returns the size of the segments that only stale entries keep on disk.
+func (l *Log) StaleBytes() int64 {
+	if s := l.reclaimer.space.Load(); s != nil {
+		return s.stale
+	}
+	return 0
 }
 
 // Crowded reports whether the log takes more than a third of the space that it could grow into. Owners should then

@@ -106,18 +106,22 @@ func (f *fleet) fill(bytes int) uint64 {
 	return 0
 }
 
-// untilArrived waits until so much of a state has come to n2.
+// untilArrived waits until n2 has stored so much of a state. Its old state is nearly empty.
 func (f *fleet) untilArrived(bytes int64) {
 	f.t.Helper()
 	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(time.Millisecond) {
-		files, err := filepath.Glob(filepath.Join(f.servers[2].Dir, "data", "incoming", "*.in"))
+		files, err := filepath.Glob(filepath.Join(f.servers[2].Dir, "data", "streams", "*", "block-*"))
 		if err != nil {
 			f.t.Fatal(err)
 		}
+		var stored int64
 		for _, file := range files {
-			if st, err := os.Stat(file); err == nil && st.Size() >= bytes {
-				return
+			if st, err := os.Stat(file); err == nil {
+				stored += st.Size()
 			}
+		}
+		if stored >= bytes {
+			return
 		}
 	}
 	f.t.Fatalf("no state of %d bytes comes to n2", bytes)

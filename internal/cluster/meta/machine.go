@@ -371,9 +371,23 @@ func (m *Machine) WriteSnapshot(w io.Writer) (replica.Entry, error) {
 	return replica.Entry(at), err
 }
 
-// InstallSnapshot replaces the whole state.
+// InstallSnapshot is StageSnapshot followed by InstallStaged.
 func (m *Machine) InstallSnapshot(r io.Reader) error {
-	if err := m.engine.InstallSnapshot(r, nil); err != nil {
+	staged, err := m.StageSnapshot(r)
+	if err != nil {
+		return err
+	}
+	return m.InstallStaged(staged)
+}
+
+// StageSnapshot stores a snapshot beside the current state. Any goroutine may call it.
+func (m *Machine) StageSnapshot(r io.Reader) (storage.Staged, error) {
+	return m.engine.StageSnapshot(r)
+}
+
+// InstallStaged replaces the whole state with a result of StageSnapshot.
+func (m *Machine) InstallStaged(staged storage.Staged) error {
+	if err := staged.Install(nil); err != nil {
 		return err
 	}
 	gone := m.Streams("")

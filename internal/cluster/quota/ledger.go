@@ -169,7 +169,7 @@ func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
 	if thorough || !l.hasAmpleSpace(free) {
 		l.dirty.Store(l.opts.Stores.Dirty())
 	}
-	kept := min(size/keptFreeShare, keptFreeMax) + l.dirty.Load()
+	kept := margin(size) + l.dirty.Load()
 	room := free - kept
 	if room > kept {
 		err = l.ballast.grow(size, now)
@@ -221,3 +221,20 @@ func (l *Ledger) usage() (free, size int64, ok bool) {
 }
 
 func (l *Ledger) hasAmpleSpace(free int64) bool { return free >= ampleBytes+l.dirty.Load() }
+
+// margin returns the free space below which writes are refused, apart from the data that has yet to be written.
+func margin(diskBytes int64) int64 { return min(diskBytes/keptFreeShare, keptFreeMax) }
+
+// MeasureRoom measures the disk now, and returns how many more bytes writes and received snapshots may take. Either may
+// be negative. A snapshot may take half of the margin, so that a disk can receive what an equal one was allowed to hold.
+func (l *Ledger) MeasureRoom() (writes, snapshots int64) {
+	free, size, ok := l.usage()
+	if !ok {
+		return unlimited, unlimited
+	}
+	writes = free - margin(size) - l.dirty.Load()
+	return writes, writes + margin(size)/2
+}
+
+// HeapRoom returns the bytes by which memory streams may still grow within the process's memory limit.
+func (l *Ledger) HeapRoom() int64 { return l.heap.left.Load() }

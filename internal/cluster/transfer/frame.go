@@ -17,6 +17,7 @@ import (
 //	  chunk:  | 2 | transfer 8 | offset 8 | crc32c 4 | bytes ... |
 //	  end:    | 3 | transfer 8 | size 8 | sha256 32 | trailer ... |
 //	  abort:  | 4 | transfer 8 |
+//	  sized:  | 8 | transfer 8 | question 4 | space 8 | label ... |    an offer with State.Space
 //	from the receiver:
 //	  have:   | 5 | transfer 8 | question 4 | size 8 |       answers an offer; 0: a chunk came
 //	  gap:    | 6 | transfer 8 |                             what came does not follow what is there
@@ -32,6 +33,7 @@ const (
 	stepHave
 	stepGap
 	stepResult
+	stepSizedOffer // parse returns it as stepOffer
 )
 
 const (
@@ -47,8 +49,13 @@ func head(step byte, id uint64) []byte {
 	return binary.LittleEndian.AppendUint64([]byte{step}, id)
 }
 
-func offerFrame(id uint64, question uint32, label []byte) []byte {
-	return append(binary.LittleEndian.AppendUint32(head(stepOffer, id), question), label...)
+func offerFrame(id uint64, question uint32, space int64, label []byte) []byte {
+	b := binary.LittleEndian.AppendUint32(head(stepOffer, id), question)
+	if space > 0 {
+		b[0] = stepSizedOffer
+		b = binary.LittleEndian.AppendUint64(b, uint64(space))
+	}
+	return append(b, label...)
 }
 
 // beginChunk is the beginning of a chunk's frame, behind which the bytes are put; sealChunk adds the checksum.
@@ -89,7 +96,7 @@ type frame struct {
 	step     byte
 	id       uint64
 	question uint32
-	offset   int64 // of a chunk; or the size in an end and in a have
+	offset   int64 // of a chunk; the size in an end and in a have; the space in an offer
 	sum      []byte
 	rest     []byte // label, bytes of a chunk, trailer, reason
 	damaged  bool   // a chunk that its checksum does not fit
@@ -102,13 +109,18 @@ func parse(b []byte) (f frame, err error) {
 	}
 	f.step, f.id = b[0], binary.LittleEndian.Uint64(b[1:])
 	body := b[headBytes:]
-	need := map[byte]int{stepOffer: 4, stepChunk: 12, stepEnd: 8 + sha256.Size, stepHave: 12, stepResult: 1}[f.step]
-	if len(body) < need || f.step < stepOffer || f.step > stepResult {
+	need := map[byte]int{stepOffer: 4, stepChunk: 12, stepEnd: 8 + sha256.Size, stepHave: 12, stepResult: 1, stepSizedOffer: 12}[f.step]
+	if len(body) < need || f.step < stepOffer || f.step > stepSizedOffer {
 		return f, errMalformed
 	}
 	switch f.step {
 	case stepOffer:
 		f.question, f.rest = binary.LittleEndian.Uint32(body), body[4:]
+	case stepSizedOffer:
+		f.step, f.question, f.rest = stepOffer, binary.LittleEndian.Uint32(body), body[12:]
+		if f.offset = int64(binary.LittleEndian.Uint64(body[4:])); f.offset <= 0 {
+			return f, errMalformed
+		}
 	case stepChunk:
 		f.offset, f.rest = int64(binary.LittleEndian.Uint64(body)), body[12:]
 		f.damaged = chunkSum(b) != binary.LittleEndian.Uint32(body[8:])

@@ -5,84 +5,108 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"sync/atomic"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Arrival is a state that has come whole and sound.
+// Arrival is a state that is being received. Read blocks until more of it has arrived, and fails if the transfer ends
+// early. Nothing that was read may be trusted before Verify succeeds.
 type Arrival struct {
-	From    uint64
-	Label   []byte
-	Trailer []byte
-	Path    string // of the file that holds it, until Done is called
+	From  uint64
+	Label []byte
+	Space int64 // see State.Space; 0 if unknown
 
-	done func(error)
+	pipe *io.PipeReader
+	sum  hash.Hash
+	end  frame // set before the pipe reports io.EOF
 }
 
-// Done says what became of the state, once; the sender gets the outcome.
-func (a *Arrival) Done(err error) { a.done(err) }
+func (a *Arrival) Read(p []byte) (int, error) {
+	n, err := a.pipe.Read(p)
+	a.sum.Write(p[:n])
+	return n, err
+}
 
-// incoming is one state on its way in. Its goroutine owns it; frames come through the inbox, and those
-// for which there is no room are lost, as on any network.
+// Verify waits for the end of the transfer, checks that exactly the sender's bytes were read, and returns the trailer.
+func (a *Arrival) Verify() (trailer []byte, err error) {
+	rest, err := io.Copy(io.Discard, a)
+	switch {
+	case err != nil:
+		return nil, err
+	case rest > 0:
+		return nil, fmt.Errorf("the snapshot is corrupt: %d trailing bytes", rest)
+	case !bytes.Equal(a.sum.Sum(nil), a.end.sum):
+		return nil, errors.New("the snapshot is corrupt: checksum mismatch")
+	}
+	return a.end.rest, nil
+}
+
+// incoming is the receiving side of one transfer. Its goroutine owns it. Frames that do not fit into the inbox are
+// dropped, and the sender repeats them.
 type incoming struct {
-	t     *Transfers
-	k     key
-	label []byte
-	path  string
-	inbox chan frame
-	gone  chan struct{} // closed when another state has come in its place
-	ended chan error    // the check's outcome, then that of Arrival.Done
+	t        *Transfers
+	k        key
+	arrival  *Arrival
+	pipe     *io.PipeWriter
+	inbox    chan frame
+	gone     chan struct{} // closed when another state with the same label has replaced it
+	consumed chan struct{} // closed when Options.Consume has returned
+	err      error         // its result
 
-	got atomic.Int64 // size, for others
-
-	file    vfs.File
-	size    int64
-	gap     bool // it was said that something is missing
-	working bool // the end came
-	over    bool
-	err     error // the result, when over
+	size     atomic.Int64 // received so far
+	gap      bool         // the sender was told of a gap
+	complete bool         // the end has arrived
+	over     bool         // the sender was told the result
 }
 
 // open begins to receive a state, if it is wanted.
-func (t *Transfers) open(k key, label []byte) (*incoming, error) {
+func (t *Transfers) open(k key, label []byte, space int64) (*incoming, error) {
 	if err := t.opts.Admit(k.from, label); err != nil {
 		return nil, err
-	}
-	in := &incoming{
-		t: t, k: k, label: label, path: t.path(k, ".in"), inbox: make(chan frame, inboxFrames),
-		gone: make(chan struct{}), ended: make(chan error, 2),
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if have := t.incoming[k]; have != nil {
 		return have, nil
 	}
-	for other, old := range t.incoming { // order: there is at most one
-		if bytes.Equal(old.label, label) && t.opts.Ctx.Err() == nil {
-			close(old.gone)
-			delete(t.incoming, other)
-		}
-	}
-	if t.arriving >= arrivalsMax {
+	replaced := t.withLabel(label)
+	if replaced == nil && t.arriving >= arrivalsMax {
 		return nil, fmt.Errorf("the server is already receiving %d snapshots", arrivalsMax)
+	}
+	if replaced != nil {
+		close(replaced.gone)
+		delete(t.incoming, replaced.k)
+	}
+	r, w := io.Pipe()
+	in := &incoming{
+		t: t, k: k, arrival: &Arrival{From: k.from, Label: label, Space: space, pipe: r, sum: sha256.New()}, pipe: w,
+		inbox: make(chan frame, inboxFrames), gone: make(chan struct{}), consumed: make(chan struct{}),
 	}
 	t.incoming[k] = in
 	t.arriving++
 	t.opts.Go(in.run)
+	t.opts.Go(func() { in.consume(replaced) })
 	return in, nil
 }
 
-// Incoming reports whether a state with that label is on its way here, and how much of it has come.
+// withLabel returns the incoming state with that label, or nil. t.mu is held.
+func (t *Transfers) withLabel(label []byte) *incoming {
+	for _, in := range t.incoming { // order: there is at most one
+		if bytes.Equal(in.arrival.Label, label) {
+			return in
+		}
+	}
+	return nil
+}
+
+// Incoming reports whether a state with that label is being received, and how many bytes have arrived.
 func (t *Transfers) Incoming(label []byte) (size int64, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, in := range t.incoming { // order: there is at most one
-		if bytes.Equal(in.label, label) {
-			return in.got.Load(), true
-		}
+	if in := t.withLabel(label); in != nil {
+		return in.size.Load(), true
 	}
 	return 0, false
 }
@@ -94,33 +118,48 @@ func (in *incoming) put(f frame) {
 	}
 }
 
-// run handles frames until the transfer is over and the sender had time to hear of it.
+// consume runs Options.Consume, once the state that this one has replaced has freed its space.
+func (in *incoming) consume(replaced *incoming) {
+	if replaced != nil {
+		<-replaced.consumed
+	}
+	in.err = in.t.opts.Consume(in.arrival)
+	_ = in.arrival.pipe.Close() // It never fails.
+	in.t.mu.Lock()
+	in.t.arriving--
+	in.t.mu.Unlock()
+	close(in.consumed)
+}
+
+// run handles frames until the transfer is over and the sender has had time to learn the result.
 func (in *incoming) run() {
 	defer in.close()
-	if in.file, in.err = in.t.opts.FS.Create(in.path, vfs.WriteCategoryUnspecified); in.err != nil {
-		in.finish(in.err)
-	}
 	idle := time.NewTimer(idleMax)
 	defer idle.Stop()
+	gone, consumed := in.gone, in.consumed
 	for {
 		select {
 		case <-in.t.opts.Ctx.Done():
 			return
-		case <-in.gone:
-			if !in.working || in.over {
+		case <-gone:
+			if !in.complete && !in.over { // Otherwise the two senders would replace each other in turns.
+				in.t.post(in.k.from, resultFrame(in.k.id, errors.New("a newer transfer has replaced this one")))
+			}
+			if !in.complete || in.over {
 				return
 			}
-			in.gone = nil // Somebody makes use of it already.
-		case err := <-in.ended:
-			in.finish(err)
+			gone = nil // It is being installed.
+		case <-consumed:
+			in.over, consumed = true, nil
+			in.t.post(in.k.from, resultFrame(in.k.id, in.err))
 			idle.Reset(lingerFor)
 		case <-idle.C:
-			if !in.working || in.over {
+			if !in.complete || in.over {
 				return
 			}
 			idle.Reset(idleMax)
 		case f := <-in.inbox:
-			if f.step == stepAbort && !in.working {
+			if f.step == stepAbort && !in.complete {
 				return
 			}
 			in.handle(f)
@@ -131,33 +170,15 @@ func (in *incoming) run() {
 	}
 }
 
-// close lets go of everything.
+// close stops the consumer. The transfer stays listed until that has returned, so that a successor waits for it.
 func (in *incoming) close() {
+	_ = in.pipe.CloseWithError(errGivenUp) // It never fails, and does not replace an earlier io.EOF.
+	<-in.consumed
 	in.t.mu.Lock()
+	defer in.t.mu.Unlock()
 	if in.t.incoming[in.k] == in {
 		delete(in.t.incoming, in.k)
 	}
-	in.t.mu.Unlock()
-	if !in.over {
-		in.discard()
-	}
-}
-
-// discard is called once, when nobody needs the file any more.
-func (in *incoming) discard() {
-	in.t.mu.Lock()
-	in.t.arriving--
-	in.t.mu.Unlock()
-	if in.file != nil {
-		_ = in.file.Close()
-		_ = in.t.opts.FS.Remove(in.path) // What is left over is removed at the next start.
-	}
-}
-
-func (in *incoming) finish(err error) {
-	in.over, in.err = true, err
-	in.discard()
-	in.t.post(in.k.from, resultFrame(in.k.id, err))
 }
 
 func (in *incoming) handle(f frame) {
@@ -168,89 +189,44 @@ func (in *incoming) handle(f frame) {
 		}
 	case f.step == stepOffer:
 		in.gap = false
-		in.t.post(in.k.from, haveFrame(in.k.id, f.question, in.size))
-	case in.working: // What comes now was sent twice.
+		in.t.post(in.k.from, haveFrame(in.k.id, f.question, in.size.Load()))
+	case in.complete: // The frame is a duplicate.
 	case f.step == stepChunk:
 		in.chunk(f)
+	case f.step == stepEnd && f.offset == in.size.Load():
+		in.complete, in.arrival.end = true, f
+		_ = in.pipe.Close() // It never fails.
 	case f.step == stepEnd:
-		in.end(f)
+		in.missing()
 	}
 }
 
-// chunk takes what follows what is there.
+// chunk passes a chunk to the consumer if it is the next one.
 func (in *incoming) chunk(f frame) {
-	if f.damaged || f.offset > in.size || f.offset < in.size && f.offset+int64(len(f.rest)) > in.size {
+	size := in.size.Load()
+	if f.damaged || f.offset > size || f.offset < size && f.offset+int64(len(f.rest)) > size {
 		in.missing()
 		return
 	}
-	if f.offset == in.size {
-		err := in.t.opts.Room()
-		if err == nil {
-			_, err = in.file.Write(f.rest)
+	if f.offset == size {
+		if _, err := in.pipe.Write(f.rest); err != nil {
+			return // The consumer has returned, and run reports its result.
 		}
-		if err != nil {
-			in.finish(err)
-			return
-		}
-		in.size += int64(len(f.rest))
-		in.got.Store(in.size)
+		size = in.size.Add(int64(len(f.rest)))
 		in.gap = false
-		select { // The sender hears of it after that, and waits when it has sent a window.
+		select { // The rate limit delays the acknowledgement, so the sender stops after one window.
 		case <-in.t.opts.Ctx.Done():
 			return
 		case <-time.After(pay(in.t.in, time.Now(), len(f.rest))):
 		}
 	}
-	in.t.post(in.k.from, haveFrame(in.k.id, 0, in.size))
+	in.t.post(in.k.from, haveFrame(in.k.id, 0, size))
 }
 
-// missing says once that something was lost on the way.
+// missing reports a gap to the sender, once.
 func (in *incoming) missing() {
 	if !in.gap {
 		in.gap = true
 		in.t.post(in.k.from, head(stepGap, in.k.id))
 	}
-}
-
-// end has the whole checked, and handed on if it is sound.
-func (in *incoming) end(f frame) {
-	if f.offset != in.size {
-		in.missing()
-		return
-	}
-	in.working = true
-	in.t.opts.Go(func() {
-		if err := in.check(f); err != nil {
-			in.ended <- err
-			return
-		}
-		in.t.opts.Take(&Arrival{
-			From: in.k.from, Label: in.label, Trailer: f.rest, Path: in.path,
-			done: func(err error) { in.ended <- err },
-		})
-	})
-}
-
-// check reads back what was written: it is that which will be used.
-func (in *incoming) check(f frame) error {
-	file, err := in.t.opts.FS.Open(in.path, vfs.SequentialReadsOption)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	sum := sha256.New()
-	state := io.TeeReader(file, sum)
-	if err := in.t.opts.Check(in.label, state, f.rest); err != nil {
-		return fmt.Errorf("the snapshot is unusable: %w", err)
-	}
-	rest, err := io.Copy(io.Discard, state)
-	switch {
-	case err != nil:
-		return err
-	case rest > 0:
-		return fmt.Errorf("the snapshot is corrupt: %d trailing bytes", rest)
-	case !bytes.Equal(sum.Sum(nil), f.sum):
-		return errors.New("the snapshot is corrupt: checksum mismatch")
-	}
-	return nil
 }

@@ -17,9 +17,13 @@ type State struct {
 	To    uint64 // server
 	Label []byte // tells the receiver what it is
 
-	// Write writes the state. The trailer carries what is known only then.
+	// Space is about how many bytes the receiver needs to store it. It must be 0 for a receiver of release 0.7 or earlier.
+	Space int64
+
+	// Write writes the state. The trailer carries what is known only then. Write is first called when the receiver has
+	// accepted the offer, and again if the receiver restarts; it may write a newer state then.
 	Write func(io.Writer) (trailer []byte, err error)
-	// Wanted reports whether it is still to be sent: nil, or why not.
+	// Wanted returns an error if the transfer should end. It is called at least every checkEvery.
 	Wanted func() error
 }
 
@@ -35,7 +39,7 @@ type outgoing struct {
 	id, to uint64
 	t      *Transfers
 	state  State
-	spool  *spool
+	buffer *buffer // nil until the receiver has answered
 
 	asked      uint32    // the last question
 	questioned time.Time // when it was asked
@@ -64,24 +68,18 @@ type news struct {
 
 // Send sends a state, and returns when the receiver has made use of it, or why that will not be.
 func (t *Transfers) Send(s State) (Sent, error) {
-	p, err := newSpool(t.opts.FS, t.path(key{s.To, s.ID}, ".out"))
-	if err != nil {
-		return Sent{}, err
-	}
-	o := &outgoing{id: s.ID, to: s.To, t: t, state: s, spool: p, wake: make(chan struct{}, 1)}
+	o := &outgoing{id: s.ID, to: s.To, t: t, state: s, wake: make(chan struct{}, 1)}
 	t.mu.Lock()
 	t.outgoing[o.id] = o
 	t.mu.Unlock()
-	var writer sync.WaitGroup
-	writer.Go(func() { p.fill(s.Write) })
-	err = o.run(t.opts.Ctx)
+	err := o.run(t.opts.Ctx)
 	t.mu.Lock()
 	delete(t.outgoing, o.id)
 	t.mu.Unlock()
-	p.giveUp()
-	writer.Wait()
-	p.remove()
-	o.figure.Bytes, _, _ = p.state()
+	if o.buffer != nil {
+		o.buffer.stop()
+		o.figure.Bytes, _, _ = o.buffer.state()
+	}
 	return o.figure, err
 }
 
@@ -127,7 +125,12 @@ func (o *outgoing) run(ctx context.Context) error {
 		if n.result {
 			return n.err
 		}
-		size, done, err := o.spool.state()
+		var size int64
+		var done bool
+		err := o.learn(n)
+		if err == nil && o.buffer != nil {
+			size, done, err = o.buffer.state()
+		}
 		if err == nil {
 			err = o.state.Wanted()
 		}
@@ -138,29 +141,27 @@ func (o *outgoing) run(ctx context.Context) error {
 			o.t.post(o.to, head(stepAbort, o.id))
 			return err
 		}
-		o.learn(n)
 		if (o.sent > o.acked || o.ended) && now.Sub(heard) >= askAgain {
 			o.synced = false // What was sent may be lost, or the word that it came.
 		}
 		if !now.Before(next) {
 			next = now.Add(o.say(now, size, done))
 		}
-		wait := askAgain
+		wait := checkEvery
 		if now.Before(next) {
-			wait = next.Sub(now)
+			wait = min(wait, next.Sub(now))
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-o.wake:
-		case <-o.spool.grown:
 		case <-time.After(wait):
 		}
 	}
 }
 
-// learn takes over what was heard.
-func (o *outgoing) learn(n news) {
+// learn applies the receiver's latest messages.
+func (o *outgoing) learn(n news) error {
 	switch {
 	case n.gap:
 		o.synced, o.questioned = false, time.Time{}
@@ -171,9 +172,28 @@ func (o *outgoing) learn(n news) {
 		}
 		o.synced, o.ended = true, false
 		o.sent, o.acked = n.have, n.have
-	case o.synced:
-		o.acked = max(o.acked, n.have)
+		return o.resume()
+	case o.synced && n.have > o.acked && n.have <= o.sent:
+		o.acked = n.have
+		return o.resume()
 	}
+	return nil
+}
+
+// resume makes the buffer continue after what the receiver has. A receiver that has restarted has nothing, and the buffer
+// may no longer have the beginning, so the state is written again.
+func (o *outgoing) resume() error {
+	if o.buffer != nil && o.buffer.resumeAt(o.acked) {
+		return nil
+	}
+	if o.acked != 0 {
+		return fmt.Errorf("cannot resume the snapshot at byte %d", o.acked)
+	}
+	if o.buffer != nil {
+		o.buffer.stop()
+	}
+	o.buffer = startBuffer(o.state.Write, o.wake)
+	return nil
 }
 
 // say sends what can be sent now, and tells for how long to be silent then.
@@ -185,7 +205,7 @@ func (o *outgoing) say(now time.Time, size int64, done bool) (pause time.Duratio
 	case now.Sub(o.questioned) >= askAgain:
 		o.asked++
 		o.questioned = now
-		err = o.t.opts.Post(o.to, offerFrame(o.id, o.asked, o.state.Label))
+		err = o.t.opts.Post(o.to, offerFrame(o.id, o.asked, o.state.Space, o.state.Label))
 	}
 	switch {
 	case err == nil:
@@ -206,10 +226,7 @@ func (o *outgoing) advance(now time.Time, size int64, done bool) (pause time.Dur
 		if !done && size-o.sent < chunkBytes {
 			return 0, nil // A whole chunk soon.
 		}
-		if o.frame, err = o.spool.chunk(beginChunk(o.frame[:0], o.id, o.sent), o.sent, size); err != nil {
-			o.spool.fail(err)
-			return 0, nil
-		}
+		o.frame = o.buffer.appendTo(beginChunk(o.frame[:0], o.id, o.sent), o.sent, min(size, o.sent+chunkBytes))
 		sealChunk(o.frame)
 		if err := o.t.opts.Post(o.to, o.frame); err != nil {
 			return 0, err
@@ -225,7 +242,7 @@ func (o *outgoing) advance(now time.Time, size int64, done bool) (pause time.Dur
 	if !done || o.sent < size || o.ended {
 		return 0, nil
 	}
-	err = o.t.opts.Post(o.to, endFrame(o.id, size, o.spool.sum.Sum(nil), o.spool.trailer))
+	err = o.t.opts.Post(o.to, endFrame(o.id, size, o.buffer.sum.Sum(nil), o.buffer.trailer))
 	o.ended = err == nil
 	return 0, err
 }

@@ -3,14 +3,9 @@ package transfer
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
-	"path/filepath"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/time/rate"
 )
 
@@ -18,6 +13,7 @@ import (
 // for a while.
 const (
 	askAgain   = 2 * time.Second
+	checkEvery = 200 * time.Millisecond // see State.Wanted
 	retryAfter = 100 * time.Millisecond // after a frame that could not be sent
 	fullAfter  = 5 * time.Millisecond   // after one for which there was no room
 	giveUp     = time.Minute            // without a word from the receiver
@@ -34,9 +30,6 @@ var ErrFull = errors.New("transfer: the send queue is full")
 
 // Options say what a server's transfers work with.
 type Options struct {
-	FS  vfs.FS
-	Dir string // for files of states on their way; of nobody else
-
 	// Post sends one frame to a server, and does not keep it. An error other than ErrFull says that
 	// there is no connection.
 	Post func(server uint64, frame []byte) error
@@ -50,17 +43,13 @@ type Options struct {
 
 	// Admit judges an offer by its label; an error refuses it.
 	Admit func(from uint64, label []byte) error
-	// Check reads a whole state and says whether it is sound.
-	Check func(label []byte, state io.Reader, trailer []byte) error
-	// Take gets a state that is whole and sound. It must see to it that Done is called.
-	Take func(*Arrival)
-	// Room reports whether there is room on the disk for more of a state: nil, or why not.
-	Room func() error
+	// Consume reads an admitted state as it arrives, and returns the outcome for the sender. It runs on its own
+	// goroutine, and never for two states with the same label at a time.
+	Consume func(*Arrival) error
 }
 
 // Transfers are those of one server, in and out.
 type Transfers struct {
-	files   atomic.Uint64 // counts the files created
 	opts    Options
 	out, in *rate.Limiter
 
@@ -76,7 +65,7 @@ type key struct {
 	id   uint64
 }
 
-// New prepares them. Nothing is touched before Prepare.
+// New returns a server's transfers.
 func New(o Options) *Transfers {
 	return &Transfers{
 		opts: o, out: limiter(o.Rate), in: limiter(o.Rate),
@@ -95,14 +84,6 @@ func limiter(perSecond int64) *rate.Limiter {
 // later waits behind who paid before, so all get their share.
 func pay(l *rate.Limiter, now time.Time, chunk int) time.Duration {
 	return l.ReserveN(now, min(chunk, l.Burst())).DelayFrom(now) // More than a burst could never be paid.
-}
-
-// Prepare removes what transfers of an earlier life left behind.
-func (t *Transfers) Prepare() error {
-	if err := t.opts.FS.RemoveAll(t.opts.Dir); err != nil {
-		return fmt.Errorf("remove incomplete transfers in %s: %w", t.opts.Dir, err)
-	}
-	return t.opts.FS.MkdirAll(t.opts.Dir, 0o750)
 }
 
 // Receive handles one frame of another server; the payload is its to keep. An error says that the other
@@ -126,7 +107,7 @@ func (t *Transfers) Receive(from uint64, payload []byte) error {
 	in := t.incoming[k]
 	t.mu.Unlock()
 	if in == nil && f.step == stepOffer {
-		if in, err = t.open(k, f.rest); err != nil {
+		if in, err = t.open(k, f.rest, f.offset); err != nil {
 			t.post(from, resultFrame(f.id, err))
 			return nil
 		}
@@ -139,9 +120,3 @@ func (t *Transfers) Receive(from uint64, payload []byte) error {
 
 // post sends what may be lost: the sender asks again.
 func (t *Transfers) post(server uint64, frame []byte) { _ = t.opts.Post(server, frame) }
-
-func (t *Transfers) path(k key, suffix string) string {
-	// Every file gets a unique name, because a repeated offer can restart a transfer while the previous attempt is
-	// still using or removing its file.
-	return filepath.Join(t.opts.Dir, fmt.Sprintf("%016x-%016x-%d%s", k.from, k.id, t.files.Add(1), suffix))
-}

@@ -13,8 +13,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // world is two servers, 1 that sends and 2 that receives, with a network between them.
@@ -23,15 +21,17 @@ type world struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	fs     [3]vfs.FS
 	at     [3]*Transfers
 	lines  [3]*line // to that server
 
 	mu     sync.Mutex
-	taken  [][]byte // states that arrived
-	refuse error    // of Admit
-	room   error
-	use    error // what the taker says
+	taken  [][]byte      // states that arrived
+	space  int64         // that the last one announced
+	refuse error         // of Admit
+	room   error         // of the consumer, after its first read
+	stall  time.Duration // of the consumer, after its first read
+	active int           // consumers
+	use    error         // what the taker says
 	rate   [3]int64
 }
 
@@ -58,7 +58,6 @@ func newWorld(t *testing.T) *world {
 	w := &world{t: t}
 	w.ctx, w.cancel = context.WithCancel(context.Background())
 	for i := 1; i <= 2; i++ {
-		w.fs[i] = vfs.NewMem()
 		w.lines[i] = &line{w: w, to: i, wake: make(chan struct{}, 1)}
 		w.open(i)
 		w.wg.Go(w.lines[i].run)
@@ -72,49 +71,49 @@ func (w *world) open(i int) {
 	defer w.lines[i].mu.Unlock()
 	ctx := w.ctx
 	w.at[i] = New(Options{
-		FS: w.fs[i], Dir: "incoming", Ctx: ctx, Go: w.wg.Go, Rate: w.rate[i],
+		Ctx: ctx, Go: w.wg.Go, Rate: w.rate[i],
 		Post: func(server uint64, frame []byte) error { return w.lines[server].post(frame) },
 		Admit: func(uint64, []byte) error {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			return w.refuse
 		},
-		Check: func(label []byte, state io.Reader, trailer []byte) error {
-			var b [5]byte
-			if _, err := io.ReadFull(state, b[:]); err != nil || string(b[:]) != "state" {
-				return fmt.Errorf("%q is no state: %v", b, err)
-			}
-			_, err := io.Copy(io.Discard, state)
-			return err
-		},
-		Take: w.take,
-		Room: func() error {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			return w.room
-		},
+		Consume: w.consume,
 	})
-	if err := w.at[i].Prepare(); err != nil {
-		w.t.Fatal(err)
-	}
 }
 
-func (w *world) take(a *Arrival) {
-	f, err := w.fs[2].Open(a.Path)
-	if err != nil {
-		w.t.Error(err)
-		return
+func (w *world) consume(a *Arrival) error {
+	w.mu.Lock()
+	room, stall := w.room, w.stall
+	w.active++
+	w.mu.Unlock()
+	defer func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.active--
+	}()
+	var state bytes.Buffer
+	if _, err := io.CopyN(&state, a, 5); err != nil || state.String() != "state" {
+		return fmt.Errorf("%q is no state: %v", state.String(), err)
 	}
-	defer f.Close()
-	b, err := io.ReadAll(f)
-	if err != nil || string(a.Trailer) != "trailer" || a.From != 1 || !strings.HasPrefix(string(a.Label), "label") {
-		w.t.Errorf("%v, trailer %q of %q from %d", err, a.Trailer, a.Label, a.From)
+	if room != nil {
+		return room
+	}
+	time.Sleep(stall)
+	if _, err := state.ReadFrom(a); err != nil {
+		return err
+	}
+	trailer, err := a.Verify()
+	if err != nil {
+		return err
+	}
+	if string(trailer) != "trailer" || a.From != 1 || !strings.HasPrefix(string(a.Label), "label") {
+		w.t.Errorf("trailer %q of %q from %d", trailer, a.Label, a.From)
 	}
 	w.mu.Lock()
-	w.taken = append(w.taken, b)
-	err = w.use
-	w.mu.Unlock()
-	a.Done(err)
+	defer w.mu.Unlock()
+	w.taken, w.space = append(w.taken, state.Bytes()), a.Space
+	return w.use
 }
 
 func (l *line) post(frame []byte) error {
@@ -233,16 +232,10 @@ func (w *world) sendAs(label string, state []byte) (Sent, error) {
 	})
 }
 
-// close ends everything, and looks whether files are left.
+// close ends everything, and waits for all goroutines.
 func (w *world) close() {
-	w.t.Helper()
 	w.cancel()
 	w.wg.Wait()
-	for i := 1; i <= 2; i++ {
-		if left, err := w.fs[i].List("incoming"); err != nil || len(left) > 0 {
-			w.t.Errorf("server %d has %v left, %v", i, left, err)
-		}
-	}
 }
 
 func randomState(n int) []byte {
@@ -361,29 +354,46 @@ func TestDamagedChunksAreSentAgain(t *testing.T) {
 	})
 }
 
-// rotten is a file system that changes a byte of what is written to it.
-type rotten struct {
-	vfs.FS
-	at int64
+// A stalled receiver blocks the producer once the buffer is full, and the transfer continues afterwards.
+func TestProducerWaitsForReceiver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.stall = 30 * time.Second
+		state, began := randomState(4*bufferBytes+77), time.Now()
+		_, err := w.at[1].Send(State{
+			ID: 1, To: 2, Label: []byte("label"), Space: 12345, Wanted: func() error { return nil },
+			Write: func(to io.Writer) ([]byte, error) {
+				const head = bufferBytes + chunkBytes + 1
+				_, err := to.Write(state[:head])
+				if took := time.Since(began); took < w.stall {
+					t.Errorf("more than the buffer was written after %s", took)
+				}
+				_, rest := to.Write(state[head:])
+				return []byte("trailer"), errors.Join(err, rest)
+			},
+		})
+		if err != nil || len(w.taken) != 1 || !bytes.Equal(w.taken[0], state) || w.space != 12345 {
+			t.Errorf("%v; %d states arrived, announced as %d bytes", err, len(w.taken), w.space)
+		}
+		w.close()
+	})
 }
 
-type rottenFile struct {
-	vfs.File
-	at *int64
-}
-
-func (fs *rotten) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
-	f, err := fs.FS.Create(name, c)
-	return rottenFile{f, &fs.at}, err
-}
-
-func (f rottenFile) Write(b []byte) (int, error) {
-	if *f.at >= 0 && *f.at < int64(len(b)) {
-		b = bytes.Clone(b)
-		b[*f.at] ^= 1
-	}
-	*f.at -= int64(len(b))
-	return f.File.Write(b)
+// No state is produced, and so nothing is pinned, for a receiver that does not answer.
+func TestNothingIsProducedForAbsentReceiver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.lines[2].seen = func([]byte) []byte { return nil }
+		_, err := w.at[1].Send(State{ID: 1, To: 2, Label: []byte("label"), Wanted: func() error { return nil },
+			Write: func(io.Writer) ([]byte, error) {
+				t.Error("the state was written")
+				return nil, nil
+			}})
+		if err == nil {
+			t.Error("sent to nobody")
+		}
+		w.close()
+	})
 }
 
 // What is not whole and sound never gets to whoever would use it, and both sides hear of that.
@@ -393,13 +403,14 @@ func TestUnsoundStatesAreRefused(t *testing.T) {
 		prepare func(w *world)
 		want    string
 	}{
-		"damaged on the disk of the receiver": {func(w *world) {
-			w.fs[2] = &rotten{w.fs[2], 1 << 20}
-			w.open(2)
-		}, "checksum mismatch"},
-		"damaged on the disk of the sender": {func(w *world) {
-			w.fs[1] = &rotten{w.fs[1], 2 << 20}
-			w.open(1)
+		"damaged in the memory of the sender": {func(w *world) {
+			w.lines[2].seen = func(f []byte) []byte {
+				if p, _ := parse(f); f[0] == stepChunk && p.offset == 1<<20 {
+					f[len(f)/2] ^= 1
+					sealChunk(f)
+				}
+				return f
+			}
 		}, "checksum mismatch"},
 		"truncated": {func(w *world) {
 			w.lines[2].seen = func(f []byte) []byte {
@@ -455,7 +466,7 @@ func TestLostResultIsToldAgain(t *testing.T) {
 	})
 }
 
-// A receiver that was started again has nothing; the sender has the same state still.
+// A receiver that was started again has nothing, so the sender writes the state again.
 func TestReceiverStartsAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -520,8 +531,8 @@ func TestSendingEnds(t *testing.T) {
 					t.Errorf("%v, want %q", err, c.want)
 				}
 				time.Sleep(idleMax + time.Second) // The receiver hears nothing any more.
-				if left, err := w.fs[2].List("incoming"); err != nil || len(left) > 0 || len(w.at[2].incoming) > 0 {
-					t.Errorf("the receiver keeps %v, %v", left, err)
+				if w.active > 0 || len(w.at[2].incoming) > 0 {
+					t.Errorf("the receiver keeps %d transfers and %d consumers", len(w.at[2].incoming), w.active)
 				}
 				if len(w.taken) > 0 {
 					t.Error("it arrived")
@@ -537,7 +548,7 @@ func TestArrivalsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		for i := range 2 * arrivalsMax {
-			if err := w.at[2].Receive(1, offerFrame(uint64(i+1), 1, []byte("label"))); err != nil {
+			if err := w.at[2].Receive(1, offerFrame(uint64(i+1), 1, 0, []byte("label"))); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
@@ -546,7 +557,7 @@ func TestArrivalsAreBounded(t *testing.T) {
 			t.Errorf("%d states of one thing on their way, %d counted", n, w.at[2].arriving)
 		}
 		for i := range 2 * arrivalsMax {
-			if err := w.at[2].Receive(1, offerFrame(uint64(100+i), 1, fmt.Append(nil, i))); err != nil {
+			if err := w.at[2].Receive(1, offerFrame(uint64(100+i), 1, 0, fmt.Append(nil, i))); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -559,7 +570,8 @@ func TestArrivalsAreBounded(t *testing.T) {
 }
 
 func FuzzFrame(f *testing.F) {
-	f.Add(offerFrame(7, 1, []byte("label")))
+	f.Add(offerFrame(7, 1, 0, []byte("label")))
+	f.Add(offerFrame(7, 1, 4096, []byte("label")))
 	chunk := append(beginChunk(nil, 7, 4096), "bytes"...)
 	sealChunk(chunk)
 	f.Add(chunk)
@@ -574,7 +586,7 @@ func FuzzFrame(f *testing.F) {
 		var again []byte
 		switch p.step {
 		case stepOffer:
-			again = offerFrame(p.id, p.question, p.rest)
+			again = offerFrame(p.id, p.question, p.offset, p.rest)
 		case stepChunk:
 			if p.damaged {
 				return

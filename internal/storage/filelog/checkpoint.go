@@ -266,6 +266,7 @@ func (c *checkpoint) erase() error {
 	}
 	for _, number := range slices.Sorted(maps.Keys(byBlock)) {
 		if b := c.v.block(number); b != nil && b.written.Load() > 0 {
+			c.e.rescues.save(b, byBlock[number])
 			if err := b.erase(byBlock[number]); err != nil {
 				return err
 			}

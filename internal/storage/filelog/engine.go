@@ -49,7 +49,13 @@ type Engine struct {
 	damage  atomic.Pointer[storage.CorruptError] // the first that a read met
 	unread  atomic.Pointer[error]                // the first read error of a page; see view.Err
 
-	// work is held by Checkpoint, Compact, snapshots and Close, each from begin to end.
+	rescues rescues
+
+	// staging is held while a staged snapshot writes a batch, and by Close, so that no file is created after Close. It is
+	// taken before work.
+	staging sync.Mutex
+
+	// work is held by Checkpoint, Compact, the installation of a snapshot and Close, each from begin to end.
 	// It guards what follows.
 	work     sync.Mutex
 	manifest *manifest // of the last checkpoint
@@ -80,6 +86,7 @@ var (
 	_ storage.InPlacer  = (*Engine)(nil)
 	_ storage.Postponer = (*Engine)(nil)
 	_ storage.Compactor = (*Engine)(nil)
+	_ storage.DiskUser  = (*Engine)(nil)
 )
 
 // tuning holds what tests make smaller.
@@ -304,6 +311,8 @@ func (e *Engine) Scrub(limit int64) (read int64, done bool, err error) {
 
 // Close implements storage.Engine.
 func (e *Engine) Close() error {
+	e.staging.Lock()
+	defer e.staging.Unlock()
 	e.work.Lock()
 	defer e.work.Unlock()
 	if e.closed.Swap(true) {

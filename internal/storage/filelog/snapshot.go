@@ -2,83 +2,122 @@ package filelog
 
 import (
 	"errors"
+	"fmt"
 	"io"
 
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-const installBytes = 1 << 20 // of a snapshot, taken into one change
+// stageSyncBytes is how much of a staged state is written between two fsyncs. Without them, Install would have to sync
+// the whole state while it blocks checkpoints.
+const stageSyncBytes = 32 << 20
 
-// WriteSnapshot implements storage.Engine. No file of the view goes while it runs: checkpoints and
-// compaction wait for it.
-func (e *Engine) WriteSnapshot(w io.Writer) (storage.Applied, error) {
-	e.work.Lock()
-	defer e.work.Unlock()
-	if e.closed.Load() {
-		return storage.Applied{}, errClosed
-	}
-	if err := e.Current.Err(); err != nil {
-		return storage.Applied{}, err
-	}
-	v := e.View()
-	return v.Applied(), e.noted(v.WriteSnapshot(w, v.read, v))
-}
-
-// InstallSnapshot implements storage.Engine. The new state is built beside the old one, in new
-// files; the manifest of its first checkpoint makes it the state.
+// InstallSnapshot implements storage.Engine.
 func (e *Engine) InstallSnapshot(r io.Reader, swap func(publish func())) error {
-	e.work.Lock()
-	defer e.work.Unlock()
-	if e.closed.Load() {
-		return errClosed
-	}
-	if err := e.dir.failed(); err != nil {
-		return err
-	}
-	fresh := newEngine(e.dir, e.opts, e.tuning)
-	fresh.manifest = &manifest{}
-	if err := fresh.fill(r); err != nil {
-		fresh.abandon()
-		return err
-	}
-	if err := fresh.checkpoint(); err != nil {
-		fresh.abandon()
-		return err
-	}
-	return e.become(fresh, swap)
+	return storage.Install(e, r, swap)
 }
 
-// fill appends everything in a snapshot stream.
-func (e *Engine) fill(r io.Reader) error {
+// staged is a state in new files of the engine's directory. No manifest names them until Install, so the next open
+// removes them.
+type staged struct {
+	e, fresh *Engine
+	unsynced int64
+	ended    bool // by Install or Discard
+}
+
+// StageSnapshot implements storage.Engine.
+func (e *Engine) StageSnapshot(r io.Reader) (storage.Staged, error) {
 	sr, err := storage.NewSnapshotReader(r)
 	if err != nil {
+		return nil, err
+	}
+	s := &staged{e: e, fresh: newEngine(e.dir, e.opts, e.tuning)}
+	s.fresh.manifest = &manifest{}
+	err = sr.Batches(func(items []storage.SnapshotItem, last bool) error { return s.store(sr.State(), items, last) })
+	if err == nil {
+		err = s.readBack()
+	}
+	if err != nil {
+		s.Discard()
+		return nil, err
+	}
+	return s, nil
+}
+
+// store writes one batch of a snapshot.
+func (s *staged) store(state storage.SnapshotState, items []storage.SnapshotItem, last bool) error {
+	s.e.staging.Lock()
+	defer s.e.staging.Unlock()
+	if s.e.closed.Load() {
+		return errClosed
+	}
+	tx := s.fresh.begin()
+	defer tx.Discard()
+	if err := storage.StoreItems(tx, items); err != nil {
 		return err
 	}
-	s := sr.State()
-	for done := false; !done; {
-		tx := e.begin()
-		for tx.written < installBytes && !done {
-			it, err := sr.Next()
-			switch {
-			case errors.Is(err, io.EOF):
-				done = true
-				tx.SetLast(s.LastSeq, s.LastTime)
-			case err != nil:
-			case it.Message == nil:
-				tx.SetAux(it.Key, it.Value)
-			default:
-				err = tx.Append(*it.Message)
-			}
-			if err != nil && !done {
-				tx.Discard()
-				return err
-			}
-		}
-		if err := tx.Commit(s.Applied); err != nil {
+	if last {
+		tx.SetLast(state.LastSeq, state.LastTime)
+	}
+	s.unsynced += tx.written
+	if err := tx.Commit(state.Applied); err != nil {
+		return err
+	}
+	if s.unsynced < stageSyncBytes && !last {
+		return nil
+	}
+	s.unsynced = 0
+	v := s.fresh.View()
+	if err := v.tail.flush(true); err != nil {
+		return err
+	}
+	for _, b := range v.blocks {
+		if err := b.sync(); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// readBack verifies the checksums in the new files, which are what the replica will serve.
+func (s *staged) readBack() error {
+	v := *s.fresh.View()
+	v.tail = nil
+	f := frozen{view: &v}
+	err := f.Walk(func(*storage.Message) error { return nil }, func(string, []byte) error { return nil })
+	if err != nil {
+		return fmt.Errorf("storage: read the staged snapshot back: %w", err)
+	}
+	return nil
+}
+
+// Applied implements storage.Staged.
+func (s *staged) Applied() storage.Applied { return s.fresh.Applied() }
+
+// Install implements storage.Staged. The manifest of the staged state's first checkpoint makes it the engine's state.
+func (s *staged) Install(swap func(publish func())) error {
+	s.e.work.Lock()
+	defer s.e.work.Unlock()
+	defer s.Discard()
+	if s.e.closed.Load() {
+		return errClosed
+	}
+	if s.ended {
+		return errors.New("storage: the staged snapshot was discarded")
+	}
+	if err := s.fresh.checkpoint(); err != nil {
+		return err
+	}
+	s.ended = true
+	return s.e.become(s.fresh, swap)
+}
+
+// Discard implements storage.Staged.
+func (s *staged) Discard() {
+	if !s.ended {
+		s.ended = true
+		s.fresh.abandon()
+	}
 }
 
 // abandon gives up an engine whose state never became that of the directory. Files whose manifest
@@ -114,7 +153,7 @@ func (e *Engine) become(fresh *Engine, swap func(publish func())) error {
 		swap(publish)
 	}
 
-	c := &checkpoint{v: old, took: changes{erase: erase}}
+	c := &checkpoint{e: e, v: old, took: changes{erase: erase}}
 	err := c.erase()
 	for _, b := range old.blocks {
 		b.doomed.Store(true)

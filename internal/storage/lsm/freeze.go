@@ -29,7 +29,7 @@ func (f *frozen) Walk(message func(*storage.Message) error, aux func(string, []b
 		return err
 	}
 	g, v := f.read()
-	err := v.walk(message, aux)
+	err := v.walk(walkFrom{}, message, aux)
 	if broken := f.end(g, v); err == nil {
 		err = broken
 	}

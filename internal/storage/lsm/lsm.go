@@ -14,7 +14,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -308,7 +307,12 @@ func (e *Engine) Checkpoint() error {
 	}
 	e.change.Lock()
 	applied, dirty, erased := e.Applied(), e.dirty.Load(), e.erased
-	e.erased = false
+	if erased && e.db.sending.Load() > 0 {
+		// No compaction drops what a snapshot still reads. Stay dirty, so that another checkpoint follows.
+		erased, dirty = false, dirty-1
+	} else {
+		e.erased = false
+	}
 	e.change.Unlock()
 	err := e.checkpoint(applied)
 	if err == nil && erased {
@@ -350,6 +354,18 @@ func (e *Engine) dispose() error {
 		seqs = append(seqs, lastSeqOf(v.point.Key()))
 	}
 	if err := e.end(g, v); err != nil {
+		return err
+	}
+	// A snapshot may have let a message and its tombstone reach the last level together. Only a newer tombstone makes
+	// a compaction rewrite that table.
+	again := e.db.NewBatch()
+	defer again.Close()
+	for _, seq := range seqs {
+		if err := again.Delete(g.seq(kindMessage, seq), nil); err != nil {
+			return err
+		}
+	}
+	if err := e.db.apply(again); err != nil {
 		return err
 	}
 	b := e.db.NewBatch()
@@ -395,43 +411,16 @@ func (e *Engine) Squeeze() error {
 	return e.db.explain(e.db.Compact(context.Background(), lower, upper, false))
 }
 
-// WriteSnapshot implements storage.Engine.
-func (e *Engine) WriteSnapshot(w io.Writer) (storage.Applied, error) {
-	e.work.Lock()
-	defer e.work.Unlock()
-	if e.closed.Load() {
-		return storage.Applied{}, errClosed
-	}
-	g, v := e.read()
-	st := v.state()
-	err := v.writeSnapshot(w, st)
-	return st.applied, errors.Join(err, e.end(g, v))
-}
-
-func (v *view) writeSnapshot(w io.Writer, st *state) error {
-	if v.err != nil {
-		return v.err
-	}
-	sw, err := storage.NewSnapshotWriter(w, storage.SnapshotState{
-		Applied:  st.applied,
-		LastSeq:  st.LastSeq,
-		LastTime: st.LastTime,
-		Msgs:     st.Msgs,
-		Bytes:    st.Bytes,
-	})
-	if err != nil {
-		return err
-	}
-	if err := v.walk(sw.Message, sw.Aux); err != nil {
-		return err
-	}
-	return sw.Close()
+// walkFrom is where a walk begins. The zero value is the start of the state.
+type walkFrom struct {
+	seq uint64 // the first message
+	key string // if not empty, the first auxiliary record; no message is visited then
 }
 
 // walk calls message for all messages and then aux for all auxiliary records, until one fails.
-func (v *view) walk(message func(*storage.Message) error, aux func(string, []byte) error) (err error) {
+func (v *view) walk(from walkFrom, message func(*storage.Message) error, aux func(string, []byte) error) (err error) {
 	c := &seqCursor{v: v, it: v.over(kindMessage)}
-	for more := c.Seek(0); more; more = c.Next() {
+	for more := from.key == "" && c.Seek(from.seq); more; more = c.Next() {
 		m, ok := decodeMessage(c.Seq(), c.value())
 		if !ok {
 			v.damaged(c.it.Key(), "a message")
@@ -444,100 +433,11 @@ func (v *view) walk(message func(*storage.Message) error, aux func(string, []byt
 	if v.err != nil {
 		return v.err
 	}
-	v.auxRange("", "", func(key string, value []byte) bool {
+	v.auxRange("", from.key, func(key string, value []byte) bool {
 		err = aux(key, value)
 		return err == nil
 	})
 	return errors.Join(err, v.err)
-}
-
-// InstallSnapshot implements storage.Engine. The new state is written under a new number; the name
-// is then given that number, and the old keys go once nobody reads them.
-func (e *Engine) InstallSnapshot(r io.Reader, swap func(publish func())) error {
-	e.work.Lock()
-	defer e.work.Unlock()
-	if e.closed.Load() {
-		return errClosed
-	}
-	fresh, err := e.db.newNumber()
-	if err != nil {
-		return err
-	}
-	st, err := e.fill(fresh, r)
-	if err == nil {
-		err = e.db.flush() // The name must not lead to what is not there.
-	}
-	if err != nil {
-		return errors.Join(err, e.db.erase(fresh))
-	}
-	if err := e.db.rename(e.name, fresh); err != nil {
-		return err
-	}
-	// The name leads to the new state now: whatever fails, the engine must not go on with the old one.
-	publish := func() {
-		e.change.Lock()
-		defer e.change.Unlock()
-		old := e.current.Load()
-		e.current.Store(&generation{keyed: fresh, st: st, users: e.db.users(fresh)})
-		old.users.release()
-		e.durable.Lock()
-		e.durable.applied = st.applied
-		e.durable.Unlock()
-		e.dirty.Store(0)
-		e.erased = false
-		e.err.Store(nil) // What could not be read is no longer a part of the state.
-	}
-	if swap == nil {
-		publish()
-	} else {
-		swap(publish)
-	}
-	e.db.floor.raise(fresh, st.applied.Index)
-	return e.db.saveFloor()
-}
-
-const fillBytes = 1 << 20 // of a snapshot, written at once
-
-func (e *Engine) fill(k keyed, r io.Reader) (*state, error) {
-	sr, err := storage.NewSnapshotReader(r)
-	if err != nil {
-		return nil, err
-	}
-	s := sr.State()
-	st := emptyState()
-	for {
-		t := e.db.begin(k, st)
-		done, err := t.fill(sr, s)
-		if err == nil {
-			err = t.write(s.Applied)
-		}
-		st = t.st
-		if err = errors.Join(err, t.release()); err != nil || done {
-			return st, err
-		}
-	}
-}
-
-// fill takes a part of a snapshot into a change, and reports whether it was the last.
-func (t *writing) fill(sr *storage.SnapshotReader, s storage.SnapshotState) (done bool, err error) {
-	for t.size() < fillBytes {
-		it, err := sr.Next()
-		switch {
-		case errors.Is(err, io.EOF):
-			t.setLast(s.LastSeq, s.LastTime)
-			return true, nil
-		case err != nil:
-			return false, err
-		case it.Message == nil:
-			t.SetAux(it.Key, it.Value)
-		default:
-			err = t.Append(*it.Message)
-		}
-		if err != nil {
-			return false, err
-		}
-	}
-	return false, nil
 }
 
 // Close implements storage.Engine.

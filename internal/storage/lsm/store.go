@@ -45,6 +45,7 @@ type database struct {
 	retries retries
 	running atomic.Bool // see spaceWaitFS
 	bulk    *bulkSpans
+	sending atomic.Int32 // calls of WriteSnapshot in progress
 
 	mu struct {
 		sync.Mutex

@@ -15,7 +15,6 @@
 package memory
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -185,43 +184,60 @@ func (e *Engine) WriteSnapshot(w io.Writer) (storage.Applied, error) {
 		return storage.Applied{}, err
 	}
 	v := e.View()
+	storage.ReportPinned(w, func() int64 { return v.bytesNotIn(e.View()) })
 	load := func(en *index.Entry) (storage.Message, error) { return v.message(en), nil }
 	return v.Applied(), v.WriteSnapshot(w, load, v)
 }
 
+// bytesNotIn returns the size of the chunks that a newer view no longer has.
+func (v *view) bytesNotIn(newer *view) (bytes int64) {
+	for _, c := range v.chunks {
+		if i := newer.position(c.number); i == len(newer.chunks) || newer.chunks[i] != c {
+			bytes += int64(cap(c.buf))
+		}
+	}
+	return bytes
+}
+
 // InstallSnapshot implements storage.Engine.
 func (e *Engine) InstallSnapshot(r io.Reader, swap func(publish func())) error {
+	return storage.Install(e, r, swap)
+}
+
+// StageSnapshot implements storage.Engine.
+func (e *Engine) StageSnapshot(r io.Reader) (storage.Staged, error) {
 	sr, err := storage.NewSnapshotReader(r)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	fresh := New()
 	tx := fresh.begin()
-	for {
-		it, err := sr.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return err
-		}
-		if it.Message == nil {
-			tx.SetAux(it.Key, it.Value)
-		} else if err := tx.Append(*it.Message); err != nil {
-			return err
-		}
+	if err := sr.Batches(func(items []storage.SnapshotItem, _ bool) error { return storage.StoreItems(tx, items) }); err != nil {
+		return nil, err
 	}
 	s := sr.State()
 	tx.SetLast(s.LastSeq, s.LastTime)
 	if err := tx.Commit(s.Applied); err != nil {
-		return err
+		return nil, err
 	}
+	return staged{e, fresh}, nil
+}
+
+// staged implements storage.Staged.
+type staged struct{ e, fresh *Engine }
+
+func (s staged) Applied() storage.Applied { return s.fresh.Applied() }
+
+func (s staged) Discard() {}
+
+func (s staged) Install(swap func(publish func())) error {
+	e, fresh := s.e, s.fresh
 	publish := func() {
 		e.change.Lock()
 		defer e.change.Unlock()
 		e.live, e.head = fresh.live, fresh.head
 		e.dirty.Store(0)
-		e.durable.Store(&s.Applied)
+		e.durable.Store(new(fresh.Applied()))
 		e.Publish(fresh.View())
 		e.Whole()
 	}

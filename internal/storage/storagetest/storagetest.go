@@ -84,6 +84,8 @@ func Conformance(t *testing.T, k Kind) {
 		{"Digest", testDigest},
 		{"Freeze", testFreeze},
 		{"SnapshotDamaged", testSnapshotDamaged},
+		{"SnapshotToSlowWriter", testSnapshotToSlowWriter},
+		{"Staging", testStaging},
 		{"Names", testNames},
 		{"CallbackMayRead", testCallbackMayRead},
 	}
