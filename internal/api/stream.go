@@ -166,6 +166,9 @@ type ClusterInfo struct {
 	Replicas       []*PeerInfo `json:"replicas,omitempty"`
 }
 
+// LagInFlight is the PeerInfo.Lag, in log entries, that replication in flight explains. A member that lags more is not current.
+const LagInFlight = 64
+
 // PeerInfo is another member of a group, seen from its leader.
 type PeerInfo struct {
 	Name    string        `json:"name"`

@@ -67,7 +67,7 @@ func (g *group) converge(voters, learners []uint64) bool {
 	st := r.Status()
 	step := st.Towards(r.ID(), voters, learners, func(member uint64) bool { return !g.stateless.has(member) })
 	switch {
-	case step.Awaits != nil && !g.pace.kept(&st, step.Awaits, time.Now()):
+	case step.Awaits != nil && !g.pace.Kept(&st, step.Awaits, time.Now()):
 	case step.Keep:
 		g.shard.Call(r.KeepConf)
 	case step.HandTo != 0:

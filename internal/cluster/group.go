@@ -27,7 +27,7 @@ type group struct {
 	since host.Instant // when the local replica last saw a leader change
 
 	stateless stateless
-	pace      pace
+	pace      replica.Pace
 
 	awaits host.Instant // when the local replica was opened, or was last offered a snapshot
 

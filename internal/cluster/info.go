@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -68,23 +67,17 @@ func (g *group) member(m meta.Replica, leader uint64, st *replica.Status) Replic
 		r.Current = !r.Offline
 		return r
 	}
-	at := func(id uint64) int {
-		return slices.IndexFunc(st.Members, func(m replica.Member) bool { return m.ID == id })
-	}
-	self, other := at(st.Leader), at(m.ID)
-	if !st.Leading || self < 0 || other < 0 {
+	p, lag := st.Member(m.ID), st.Lag(m.ID)
+	if !st.Leading || st.Member(st.Leader) == nil || p == nil {
 		return r
 	}
-	p := &st.Members[other]
-	if head := st.Members[self].Match; head > p.Match {
-		r.Lag = head - p.Match
-	}
+	r.Lag = lag.Entries
 	r.Silent = time.Duration(p.Silent) * replica.TickInterval
 	if p.Active {
 		r.Silent += replica.TickInterval // It was in this tick, or some time in the one counted last; not never.
 	}
-	trails := p.Trails && p.Match > 0 // A new leader does not know the member's position yet.
-	r.Current = p.Active && !p.Learner && !p.Snap && !trails && !r.Offline && g.c.view().Follows(m.Server, r.Lag)
+	timely := lag.Entries <= api.LagInFlight && (!lag.Trails || !lag.Known)
+	r.Current = lag.Replicating && timely && !p.Learner && !r.Offline && g.c.view().KeepsUp(m.Server)
 	return r
 }
 

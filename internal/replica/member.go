@@ -16,8 +16,9 @@ type Member struct {
 	Learner bool
 	Active  bool   // heard of lately
 	Snap    bool   // it is being sent a snapshot
-	Trails  bool   // it lacks entries that were committed trailTicks ago or earlier
 	Silent  uint64 // ticks since it was last heard of
+
+	due uint64 // the commit index of at least trailTicks ago; see Lag.Trails
 }
 
 // activeTicks is how long a member counts as active after it was last heard of.
@@ -37,7 +38,7 @@ func (r *Replica) listMembers() []Member {
 		all = append(all, Member{
 			ID: id, Match: pr.Match, Learner: typ == raft.ProgressTypeLearner,
 			Active: at != 0 && r.ticks-at <= activeTicks, Snap: pr.State == tracker.StateSnapshot,
-			Trails: pr.Match < r.commits.older, Silent: r.ticks - at,
+			Silent: r.ticks - at, due: r.commits.older,
 		})
 	})
 	slices.SortFunc(all, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })

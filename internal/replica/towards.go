@@ -17,9 +17,6 @@ type ConfStep struct {
 	Awaits []uint64
 }
 
-// caughtUp is how many log entries a learner may be behind when it is made a voter.
-const caughtUp = 256
-
 // Towards gives the next step of a leader with this status and id. It is decided from what is, so that it may be
 // repeated by the next leader:
 //
@@ -101,32 +98,6 @@ func (st *Status) survives(voters []uint64) bool {
 		}
 	}
 	return alive > len(voters)/2
-}
-
-// Stores reports whether a majority of the given members has the log up to an index.
-func (st *Status) Stores(members []uint64, index uint64) bool {
-	have := 0
-	for _, m := range st.Members {
-		if slices.Contains(members, m.ID) && (m.ID == st.Leader || m.Match >= index) {
-			have++
-		}
-	}
-	return have > len(members)/2
-}
-
-// CaughtUp reports whether a member has about all that its leader has.
-func (st *Status) CaughtUp(id uint64) bool {
-	// Members is up to a tick older than Committed, in which a busy group commits more than caughtUp entries. The leader's
-	// own entry has the same age as the member's.
-	head := st.Committed
-	for _, m := range st.Members {
-		if m.ID == st.Leader {
-			head = min(head, m.Match)
-		}
-	}
-	return slices.ContainsFunc(st.Members, func(m Member) bool {
-		return m.ID == id && m.Active && !m.Snap && m.Match > 0 && m.Match+caughtUp >= head
-	})
 }
 
 func sameMembers(a, b []uint64) bool {

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -224,13 +225,10 @@ func (v *View) checkGroup(g *Group, want Expectations, add func(level int, forma
 	}
 }
 
-// inFlightMax is the lag, in log entries, that replication in flight explains.
-const inFlightMax = 64
-
 // catchingUp counts the online replicas that cannot acknowledge a new write yet.
 func (g *Group) catchingUp() (n int) {
 	for _, m := range g.Members {
-		if !m.Offline && !m.Current && m.Lag > inFlightMax {
+		if !m.Offline && !m.Current && m.Lag > api.LagInFlight {
 			n++
 		}
 	}

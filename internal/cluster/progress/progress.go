@@ -110,12 +110,6 @@ func (v *View) KeepsUp(server uint64) bool {
 	return !r.Sidelined && !r.Fault.Halts()
 }
 
-// inFlightMax is the lag, in log entries, that replication in flight explains.
-const inFlightMax = 64
-
-// Follows reports whether a leader may count a follower on the server as current.
-func (v *View) Follows(server, lag uint64) bool { return lag <= inFlightMax && v.KeepsUp(server) }
-
 // Prompt reports whether Follower returns Current for every leader.
 func (v *View) Prompt() bool {
 	return !v.halted() && !v.Own.Sidelined && v.Own.Sync < delayedFrom && len(v.Lags) == 0
