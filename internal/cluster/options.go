@@ -69,6 +69,9 @@ type Options struct {
 	// ReplaceAfter is how long a server may be unreachable before its replicas are rebuilt elsewhere; 0 means never.
 	ReplaceAfter time.Duration
 
+	// OnlyReportSlowness, if set, says whether this server keeps its leaders and clients while it is not keeping up.
+	OnlyReportSlowness func() bool
+
 	// TransferRate limits snapshot traffic in each direction, in bytes per second; 0 means unlimited.
 	TransferRate int64
 

@@ -21,6 +21,7 @@ func (c *Cluster) trackProgress() {
 	last := time.Now()
 	for round := range loop.Every(c.Ctx, progress.Interval, nil) {
 		o := progress.Observation{Paused: c.upkeep.room.AppendsPaused(), LowSpace: c.upkeep.room.Tight()}
+		o.ReportOnly = c.opts.OnlyReportSlowness != nil && c.opts.OnlyReportSlowness()
 		if c.opts.CPUTime != nil && c.Clustered() {
 			woken := time.Now()
 			runtime.Gosched() // A timer's goroutine skips the run queue in which requests wait.

@@ -64,6 +64,9 @@ type Config struct {
 	// KeepRequestClients keeps a server without the majority from disconnecting clients that have no watch or session.
 	KeepRequestClients bool
 
+	// SlowServer says what this server does when it is not keeping up. Empty means SlowServerSideline.
+	SlowServer string
+
 	JetStream JetStream
 	Cluster   Cluster
 	LeafNodes LeafNodes
@@ -336,6 +339,12 @@ type Cluster struct {
 	// received, at most; less than 0: as many as go. It stands in the block kv.
 	TransferRate int64
 }
+
+// The values of Config.SlowServer.
+const (
+	SlowServerSideline = "sideline" // hand over leaders and watchers, and disconnect clients
+	SlowServerReport   = "report"   // only log it, and show it in the metrics and the cluster check
+)
 
 // Enabled says whether this server shall be a member of a cluster.
 func (c *Cluster) Enabled() bool { return c.Port != 0 }

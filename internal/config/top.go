@@ -179,6 +179,7 @@ func (l *loader) kv(v value) {
 		"buckets":              l.bucketRules,
 		"exclusive_grants":     l.boolean(&c.ExclusiveGrants),
 		"keep_request_clients": l.boolean(&c.KeepRequestClients),
+		"slow_server":          l.oneOf(&c.SlowServer, SlowServerSideline, SlowServerReport),
 		"change_log_size":      l.changeLogSize,
 		"replace_after":        l.replaceAfter,
 		"explicit_bootstrap":   l.boolean(&c.Cluster.ExplicitBootstrap),

@@ -26,6 +26,10 @@ type grayCluster struct {
 const grayConfig = `jetstream { store_dir: "/data" }`
 
 func runGray(t *testing.T, servers int, test func(*testing.T, *grayCluster)) {
+	runGrayWith(t, servers, grayConfig, test)
+}
+
+func runGrayWith(t *testing.T, servers int, config string, test func(*testing.T, *grayCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &grayCluster{leaseCluster{newTestCluster(t)}, make(chan struct{})}
 		c.partition, c.replaceAfter = new(partition), time.Minute
@@ -33,7 +37,7 @@ func runGray(t *testing.T, servers int, test func(*testing.T, *grayCluster)) {
 		defer c.resume()
 		for i := 1; i <= servers; i++ {
 			c.disks[i] = simfs.New(uint64(i), simfs.Journal)
-			if c.start(i, grayConfig, 1, 2, 3); i == 3 {
+			if c.start(i, config, 1, 2, 3); i == 3 {
 				time.Sleep(10 * time.Second)
 				c.create(jetstream.KeyValueConfig{Bucket: "B", Replicas: 3})
 			}
@@ -105,6 +109,32 @@ func (c *grayCluster) expectLogged(texts ...string) {
 		if !strings.Contains(c.logged(), text) {
 			c.t.Errorf("the log lacks %s", text)
 		}
+	}
+}
+
+// With slow_server: report, a faulty server says so, and keeps its clients and its readiness.
+func TestSlowServerOnlyReports(t *testing.T) {
+	for _, mode := range []string{"sideline", "report"} {
+		runGrayWith(t, 3, grayConfig+"\nkv { slow_server: "+mode+" }", func(t *testing.T, c *grayCluster) {
+			watcher, _ := c.rawWatch(3, "B")
+			c.disks[3].(*simfs.FS).SetHook(func(op simfs.Op) error {
+				if strings.HasPrefix(op.Kind, "sync") && strings.Contains(op.Path, "/wal/") {
+					time.Sleep(600 * time.Millisecond)
+				}
+				return nil
+			})
+			for range 30 {
+				c.put(1, "new")
+				time.Sleep(time.Second)
+			}
+			c.disks[3].(*simfs.FS).SetHook(nil)
+			stays := mode == "report"
+			c.expectOpen(stays, map[string]*nats.Conn{"watcher": watcher})
+			if n3 := c.server(3); n3.Impairment() == nil || (n3.Serving() == nil) != stays {
+				t.Errorf("%s: impairment %v, readiness %v", mode, n3.Impairment(), n3.Serving())
+			}
+			c.expectLogged("Server is not keeping up")
+		})
 	}
 }
 

@@ -39,6 +39,8 @@ func (n *node) makeStreams() error {
 			js := &n.cfg.Load().JetStream
 			return js.MaxMemory, js.MaxFile
 		},
+		OnlyReportSlowness: func() bool { return n.cfg.Load().SlowServer == config.SlowServerReport },
+
 		OnFatal: n.fail, HoldFormat: n.flags.HoldFormat, TrustLocalData: n.flags.TrustLocalData,
 	}
 	if n.world.Dial == nil { // A simulated server has no process of its own.

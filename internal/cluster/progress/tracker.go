@@ -32,6 +32,8 @@ type Observation struct {
 	CPU       CPU
 	Followers []Follower
 	LowSpace  bool // followers may be held back for lack of disk space
+
+	ReportOnly bool // the operator has forbidden to sideline this server
 }
 
 // Peer is the connection to another member.
@@ -122,7 +124,7 @@ func (t *Tracker) Update(now time.Time, self uint64, o Observation) *View {
 	symptom, present := t.symptom(v, o)
 	t.updateFault(passed, symptom)
 	worse := t.outdone.lasts(now, t.fault != None && outdone(v, t.fault, o.Peers), sidelineAfter)
-	t.sidelined = worse && (present || t.sidelined)
+	t.sidelined = worse && (present || t.sidelined) && !o.ReportOnly
 	v.Own.Fault, v.Own.Sidelined, v.Recovering = t.fault, t.sidelined, t.fault != None && !present
 
 	inDoubt := func(r Report) bool { return !r.sound() || max(r.Sync, r.Latest) >= slowFrom }
