@@ -77,9 +77,9 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 		return err
 	}
 	code, risks := clusterview.WorstLevel(problems), r.cluster.Risks(ctx, v)
-	withoutBackup := v.WithoutBackup(backup.LockBucket)
+	withoutBackup, tolerance := v.WithoutBackup(backup.LockBucket), v.Tolerance()
 	if r.out.Structured() {
-		if err := r.out.Object(clusterview.NewCheckRecord(problems, risks, withoutBackup)); err != nil {
+		if err := r.out.Object(clusterview.NewCheckRecord(problems, risks, withoutBackup, tolerance)); err != nil {
 			return err
 		}
 	} else {
@@ -94,6 +94,9 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 			r.showProblems(v, problems)
 		}
 		r.showRisks(risks)
+		if tolerance != nil {
+			r.out.Printf("  note: %s\n", tolerance.Text)
+		}
 		for _, account := range withoutBackup {
 			r.out.Printf("  note: account %s has no continuous backup\n", account)
 		}

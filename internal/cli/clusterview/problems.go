@@ -87,11 +87,14 @@ func (v *View) Problems(want Expectations) []Problem {
 		case s.Unhealthy != "":
 			add(Critical, "server %s is not healthy: %s", v.Label(s), s.Unhealthy)
 		case s.DiskFull:
-			add(Warning, "the disk of server %s is full: free some space or delete keys", s.Name)
+			add(Warning, "the disk of server %s is full: free some space, or delete keys and shrink the retention windows, which keep deleted values%s",
+				s.Name, v.diskAdvice(s))
 		}
 		for _, w := range s.Warnings {
 			switch peer := v.Server(w.Peer); {
 			case w.Type == monitor.HealthQuota: // See quotaProblems.
+			case w.Type == monitor.HealthRebuild:
+				add(Warning, "server %s: %s%s", s.Name, w.Warning, v.diskAdvice(s))
 			case w.Peer == "" || peer == nil || peer.Online: // An offline peer is reported as a problem of its own.
 				add(Warning, "server %s: %s", s.Name, w.Warning)
 			}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/monitor"
 )
@@ -31,6 +32,11 @@ func (v *View) quotaProblems() (all []Problem) {
 		}
 	}
 	return all
+}
+
+// diskAdvice is windowAdvice for the windows on a server's disk.
+func (v *View) diskAdvice(s *Server) string {
+	return v.windowAdvice(s, monitor.HealthWarning{Storage: api.FileStorage.String()})
 }
 
 // windowAdvice names the largest retention windows that count toward a warning's quota, as a suffix for its text.

@@ -152,10 +152,11 @@ type CheckRecord struct {
 	Problems []Problem `json:"problems"`
 	AtRisk   []Risk    `json:"at_risk"` // null if unknown; never changes the status
 
-	WithoutBackup []string `json:"without_backup,omitempty"` // see View.WithoutBackup; never changes the status
+	WithoutBackup []string   `json:"without_backup,omitempty"` // see View.WithoutBackup; never changes the status
+	Tolerance     *Tolerance `json:"tolerance,omitempty"`      // never changes the status
 }
 
 // NewCheckRecord summarizes the problems of a check.
-func NewCheckRecord(problems []Problem, risks []Risk, withoutBackup []string) CheckRecord {
-	return CheckRecord{LevelNames[WorstLevel(problems)], append([]Problem{}, problems...), risks, withoutBackup}
+func NewCheckRecord(problems []Problem, risks []Risk, withoutBackup []string, tolerance *Tolerance) CheckRecord {
+	return CheckRecord{LevelNames[WorstLevel(problems)], append([]Problem{}, problems...), risks, withoutBackup, tolerance}
 }
