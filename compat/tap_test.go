@@ -23,12 +23,18 @@ func runTAP(t *testing.T, dir string, command ...string) {
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "CLEAT_COMPAT_URL="+shared().Addr, fmt.Sprint("CLEAT_COMPAT_REPLICAS=", replicas()),
 		fmt.Sprint("CLEAT_COMPAT_SHORT=", testing.Short()))
+	reportTAP(t, cmd)
+}
+
+// reportTAP is runTAP for a prepared command.
+func reportTAP(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	results := parseTAP(out)
 	if len(results) == 0 {
-		t.Fatalf("%s reported no test: %v\n%s%s", strings.Join(command, " "), err, out, stderr.Bytes())
+		t.Fatalf("%s reported no test: %v\n%s%s", cmd, err, out, stderr.Bytes())
 	}
 	failed := false
 	for _, r := range results {
@@ -40,7 +46,7 @@ func runTAP(t *testing.T, dir string, command ...string) {
 		})
 	}
 	if err != nil && !failed { // It ended before it could report what failed.
-		t.Errorf("%s: %v\n%s", strings.Join(command, " "), err, stderr.Bytes())
+		t.Errorf("%s: %v\n%s", cmd, err, stderr.Bytes())
 	}
 }
 

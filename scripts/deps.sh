@@ -108,11 +108,12 @@ python_environments() {
 # "deps.sh nightly" installs what only the long suites need.
 if [ "${1:-}" = nightly ]; then
   for need in strace:strace fusermount3:fuse3 nft:nftables ip:iproute2 debootstrap:debootstrap systemd-nspawn:systemd-container \
-    ssh:openssh-client podman:podman runc:runc busybox:busybox iptables:iptables pgrep:procps; do
+    ssh:openssh-client podman:podman runc:runc busybox:busybox iptables:iptables pgrep:procps mvn:maven javac:default-jdk-headless; do
     command -v "${need%:*}" >/dev/null || debian "${need%:*}" "some long suites will fail" "${need#*:}"
   done
   unpack containerd usr/bin/{containerd,containerd-shim-runc-v2,ctr}
   [ -x /usr/lib/cni/bridge ] || debian "the CNI bridge plugin" "the suite kubernetes will fail" containernetworking-plugins
+  conda rust cargo "the Rust client's test will fail" rust=1.95
   conda kubernetes kubelet "the suite kubernetes will fail" kubernetes-{server,node,client}=1.34.3 coredns=1.8.4 etcd=3.4.16
   exit
 fi

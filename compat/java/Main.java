@@ -1,0 +1,70 @@
+import io.nats.client.Connection;
+import io.nats.client.Nats;
+import io.nats.client.Options;
+import java.time.Duration;
+
+/** The key/value operations of jnats. clients_test.go describes the modes. */
+public final class Main {
+    private static int reported;
+
+    /** Connects as docs/connect.md shows. */
+    private static Connection connect() throws Exception {
+        Connection nc = Nats.connect(Options.builder()
+            .server(System.getenv("NATS_URL")).truststorePath("ca.p12").truststorePassword("changeit".toCharArray())
+            .userInfo(System.getenv("NATS_USER"), System.getenv("NATS_PASSWORD"))
+            .maxReconnects(-1).pingInterval(Duration.ofSeconds(1))
+            .build());
+        return nc;
+    }
+
+    /** Runs a case, and prints its result as TAP. */
+    private static void report(String name, Cases.Step c) {
+        try {
+            c.run();
+            System.out.printf("ok %d - %s%n", ++reported, name);
+        } catch (Exception | AssertionError e) {
+            System.out.printf("not ok %d - %s%n  %s%n", ++reported, name, e);
+            for (StackTraceElement frame : e.getStackTrace()) {
+                System.out.println("  " + frame);
+            }
+        }
+    }
+
+    private static void operation(Connection nc, String name, Cases.Step c) throws Exception {
+        report(name, c);
+        nc.keyValueManagement(Cases.PATIENT).delete("compat");
+    }
+
+    private static void watch(Connection nc) throws Exception {
+        Cases.Updates updates = new Cases.Updates();
+        nc.keyValue("watched", Cases.PATIENT).watchAll(updates);
+        while (true) {
+            updates.queue.take().ifPresent(entry -> System.out.println(entry.getRevision()));
+        }
+    }
+
+    public static void main(String[] args) throws Exception {
+        Connection nc = connect();
+        try {
+            Cases cases = new Cases(nc);
+            switch (args[0]) {
+                case "watch" -> watch(nc);
+                case "declare" -> report("declare", cases::declare);
+                case "restricted" -> report("restricted", cases::restricted);
+                case "operations" -> {
+                    operation(nc, "buckets", cases::buckets);
+                    operation(nc, "readsAndWrites", cases::readsAndWrites);
+                    operation(nc, "keysAndHistory", cases::keysAndHistory);
+                    operation(nc, "manyKeys", cases::manyKeys);
+                    operation(nc, "purgeDeletes", cases::purgeDeletes);
+                    operation(nc, "watches", cases::watches);
+                    operation(nc, "ttls", cases::ttls);
+                    operation(nc, "copies", cases::copies);
+                }
+                default -> throw new IllegalArgumentException("unknown mode " + args[0]);
+            }
+        } finally {
+            nc.close();
+        }
+    }
+}
