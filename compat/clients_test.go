@@ -118,12 +118,12 @@ func (c client) test(t *testing.T) {
 		if testing.Short() {
 			return
 		}
-		t.Run("bare", func(t *testing.T) { c.bareSite(t, command).run(t, process.App, "operations") })
+		t.Run("bare", func(t *testing.T) { c.bareSite(t, command, 1).run(t, process.App, "operations") })
 	}
 	t.Run("nats-server", func(t *testing.T) {
-		s := c.bareSite(t, []string{reference(t)})
-		s.run(t, process.App, "operations")
-		t.Run("failover", func(t *testing.T) { s.failover(t, process.App) })
+		command := []string{reference(t)}
+		c.bareSite(t, command, 1).run(t, process.App, "operations") // Its clusters do not promise to read a client's own writes.
+		t.Run("failover", func(t *testing.T) { c.bareSite(t, command, 3).failover(t, process.App) })
 	})
 }
 
@@ -138,10 +138,10 @@ func (c client) testGenerated(t *testing.T) {
 	t.Run("failover", func(t *testing.T) { s.failover(t, "granted") })
 }
 
-// clientSite is three servers with TLS, and a working directory for a client.
+// clientSite is servers with TLS, and a working directory for a client.
 type clientSite struct {
 	client
-	cluster *process.Cluster
+	servers []*process.Server
 	dir     string // has ca.pem
 }
 
@@ -154,34 +154,44 @@ func (c client) generatedSite(t *testing.T) clientSite {
 	cluster := process.Start(t, process.Options{Edit: func(_ *process.Server, text string) string {
 		return strings.Replace(text, app, fmt.Sprintf(users, c.language), 1)
 	}})
-	return c.site(t, cluster, filepath.Join(cluster.Dir, "prod"))
+	return c.site(t, cluster.Servers, filepath.Join(cluster.Dir, "prod"))
 }
 
 // bareSite takes only the certificates from "cleat init".
-func (c client) bareSite(t *testing.T, command []string) clientSite {
+func (c client) bareSite(t *testing.T, command []string, servers int) clientSite {
 	dir := filepath.Join(t.TempDir(), "prod")
 	_, err := process.Output(exec.Command(cleatBinary(t), "init", dir, "--hosts", "127.0.0.1,127.0.0.2,127.0.0.3"))
 	must(t, err)
 	extra := fmt.Sprintf(`tls { cert_file: "%s/127.0.0.1/server.pem", key_file: "%[1]s/127.0.0.1/server-key.pem", timeout: 20 }
 		authorization { user: %s, password: %s }`, dir, process.App, process.Password)
-	return c.site(t, process.Start(t, process.Options{Profile: process.Bare, Command: command, Extra: extra}), dir)
+	if servers > 1 {
+		return c.site(t, process.Start(t, process.Options{Servers: servers, Profile: process.Bare, Command: command, Extra: extra}).Servers, dir)
+	}
+	server, err := process.OpenCommand(t.TempDir(), extra, command)
+	must(t, err)
+	t.Cleanup(server.Kill)
+	return c.site(t, []*process.Server{server}, dir)
 }
 
-func (c client) site(t *testing.T, cluster *process.Cluster, dir string) clientSite {
+func (c client) site(t *testing.T, servers []*process.Server, dir string) clientSite {
 	if c.trust != nil {
 		cmd := exec.Command(c.trust[0], c.trust[1:]...)
 		cmd.Dir = dir
 		_, err := process.Output(cmd)
 		must(t, err)
 	}
-	return clientSite{c, cluster, dir}
+	return clientSite{c, servers, dir}
 }
 
 func (s clientSite) program(t *testing.T, user, mode string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), s.command[0], slices.Concat(s.command[1:], []string{mode})...)
-	urls := strings.ReplaceAll(s.cluster.URLs(0), "nats://", "tls://")
+	var urls []string
+	for _, server := range s.servers {
+		urls = append(urls, "tls://"+server.Addr)
+	}
 	cmd.Dir = s.dir
-	cmd.Env = slices.Concat(os.Environ(), s.env, []string{"NATS_URL=" + urls, "NATS_USER=" + user, "NATS_PASSWORD=" + process.Password})
+	cmd.Env = slices.Concat(os.Environ(), s.env,
+		[]string{"NATS_URL=" + strings.Join(urls, ","), "NATS_USER=" + user, "NATS_PASSWORD=" + process.Password})
 	return cmd
 }
 
@@ -192,7 +202,7 @@ const failoverMax = 90 * time.Second
 
 // failover stops and then kills the server of a watcher, which must receive each revision once, in order.
 func (s clientSite) failover(t *testing.T, user string) {
-	servers := s.cluster.Servers
+	servers := s.servers
 	connect := func(server *process.Server) jetstream.JetStream {
 		js, err := jetstream.New(server.Connect(t, nats.RootCAs(filepath.Join(s.dir, "ca.pem")), nats.UserInfo(process.App, process.Password)))
 		must(t, err)
@@ -248,7 +258,7 @@ func (s clientSite) serverOfClient(t *testing.T) int {
 	var found []int
 	eventually(t, "the watcher has one connection", func() bool {
 		found = nil
-		for i, server := range s.cluster.Servers {
+		for i, server := range s.servers {
 			page, err := server.Get("/connz")
 			if err != nil {
 				return false

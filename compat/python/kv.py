@@ -123,7 +123,8 @@ async def many_keys(js: JetStreamContext) -> None:
     """The values exceed a flow control window, and the keys exceed the watcher's queue."""
     kv = await bucket(js)
     keys = [f"k{i:03}" for i in range(600)]
-    await asyncio.gather(*(kv.put(key, b"x" * 8192) for key in keys))
+    for start in range(0, len(keys), 30):
+        await asyncio.gather(*(kv.put(key, b"x" * 8192) for key in keys[start : start + 30]))
     equal(sorted(await kv.keys()), keys)
     equal((await take(await kv.watchall(), 601))[-1], "current")
 
@@ -221,6 +222,8 @@ async def report(js: JetStreamContext, cases: list[Case], cleanup: bool = False)
 async def main(mode: str) -> None:
     nc = await connect()
     js = nc.jetstream(timeout=WAIT)
+    if mode != "watch":  # On a busy machine, late pongs would cause a reconnect, which loses the pending requests.
+        nc.options["max_outstanding_pings"] = WAIT
     if mode == "watch":
         async for entry in await (await js.key_value("watched")).watchall():
             if entry is not None:

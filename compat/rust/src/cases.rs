@@ -49,7 +49,8 @@ pub async fn buckets(js: Context) -> Result {
     refused(js.get_key_value("compat").await, "10059");
     assert_eq!(js.update_key_value(config("compat")).await.unwrap_err().kind(), UpdateKeyValueErrorKind::NotFound);
     let hour = Duration::from_secs(3600);
-    let limits = Config { max_age: hour, max_bytes: 1 << 20, max_value_size: 1024, compression: true, ..config("compat") };
+    let limits =
+        Config { max_age: hour, max_bytes: 1 << 20, max_value_size: 1024, compression: true, ..config("compat") };
     js.create_key_value(limits.clone()).await?;
     let kv = js.create_key_value(limits.clone()).await?;
     refused(js.create_key_value(config("compat")).await, "10058");
