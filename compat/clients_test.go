@@ -231,6 +231,9 @@ func (s clientSite) failover(t *testing.T, user string) {
 		})
 	}
 	deliver(servers[0])
+	// Servers announce a watcher to their peers after 200 ms. Without that, the test passes too, but only by the client's
+	// slower recovery.
+	time.Sleep(time.Second)
 
 	at := s.serverOfClient(t)
 	must(t, servers[at].Signal(syscall.SIGSTOP))

@@ -1,6 +1,7 @@
 import io.nats.client.Connection;
 import io.nats.client.Nats;
 import io.nats.client.Options;
+import java.io.IOException;
 import java.time.Duration;
 
 /** The key/value operations of jnats. clients_test.go describes the modes. */
@@ -15,6 +16,19 @@ public final class Main {
             .maxReconnects(-1).pingInterval(Duration.ofSeconds(1))
             .build());
         return nc;
+    }
+
+    /** On a busy machine, the first TLS handshakes of a JVM can exceed the connection timeout. */
+    private static Connection connectPatiently() throws Exception {
+        for (int attempt = 1; ; attempt++) {
+            try {
+                return connect();
+            } catch (IOException e) {
+                if (attempt == 10) {
+                    throw e;
+                }
+            }
+        }
     }
 
     /** Runs a case, and prints its result as TAP. */
@@ -44,7 +58,7 @@ public final class Main {
     }
 
     public static void main(String[] args) throws Exception {
-        Connection nc = connect();
+        Connection nc = connectPatiently();
         try {
             Cases cases = new Cases(nc);
             switch (args[0]) {

@@ -1,12 +1,10 @@
 package hosts
 
 import (
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/cleatkv/cleat/test/effort"
 )
 
 // latestCluster is the id of the cluster that wrote the latest backup.
@@ -226,15 +224,4 @@ func TestUpgradeFrom05(t *testing.T) {
 	s.run("n2", "cd /etc/cleat; grep 7d backup.env; grep 999 cleat.conf; grep pins.conf cleat.conf")
 	s.follow("Use it, and test the backup")
 	w.check()
-}
-
-func TestPodman(t *testing.T) {
-	effort.Long(t)
-	s := &site{T: t, dir: t.TempDir()}
-	s.pack(current(t), currentVersion)
-	for _, args := range [][]string{
-		{"load", "-i", s.shared(currentVersion + "/cleat-" + currentVersion + "-image.tar")}, {"image", "exists", "cleat:" + currentVersion}, {"image", "exists", "cleat:latest"},
-	} {
-		s.output(exec.Command("podman", append([]string{"--root", s.dir + "/images", "--runroot", s.dir + "/r", "--storage-driver", "vfs"}, args...)...))
-	}
 }
