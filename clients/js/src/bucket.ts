@@ -52,8 +52,8 @@ export const retryPause = 200;
 
 export const temporary = ({ error }: ApiReply): boolean => error?.err_code === noLeader || error?.code === 408 || error?.code === 429;
 
-/** neverAccepted reports whether the client or its server has refused to pass a request on. */
-export const neverAccepted = (error: unknown): boolean => /permissions violation|max_payload/i.test(String(error));
+/** neverAccepted reports whether the client or its server has refused to pass a request on. A denied inbox does not prove that. */
+export const neverAccepted = (error: unknown): boolean => /permissions violation for publish|max_payload/i.test(String(error));
 
 /** actualRevision returns the revision that a failed condition found. NATS clients have only this text for it. */
 export function actualRevision({ error }: ApiReply): number | undefined {
@@ -89,7 +89,7 @@ export class Bucket {
   /** refusal returns why a failed request will never succeed, or undefined. */
   refusal(error: unknown): string | undefined {
     if (this.nc.isClosed() || this.nc.isDraining()) return "the connection is closed";
-    return neverAccepted(error) ? String(error) : undefined;
+    return /permissions violation|max_payload/i.test(String(error)) ? String(error) : undefined;
   }
 
   /** open makes sure that the bucket has transactions. Other servers may store the messages of a batch one by one. */

@@ -102,8 +102,8 @@ describe("writes", { concurrency: true, timeout: 60_000 }, () => {
 
   it("of one key keep their order", async () => {
     await put("ordered", "old");
-    const all = (held) => Promise.all(Array.from({ length: 20 }, (_, i) => held.put("ordered", `${i}`)));
-    const revisions = await withLock(nc, "js", "lock.ordered", all, long);
+    const values = Array.from({ length: 20 }, (_, i) => `${i}`);
+    const revisions = await withLock(nc, "js", "lock.ordered", (held) => Promise.all(values.map((v) => held.put("ordered", v))), long);
     assert.deepEqual(revisions, revisions.toSorted((a, b) => a - b));
     assert.equal(await get("ordered"), "19");
   });
@@ -185,11 +185,10 @@ describe("writes", { concurrency: true, timeout: 60_000 }, () => {
   });
 
   it("in transactions end with a timeout or a signal", async () => {
-    const starved = async (tx) => {
+    await assert.rejects(update(nc, "js", async (tx) => {
       await increment(tx, "starved");
       await put("starved", "100");
-    };
-    await assert.rejects(update(nc, "js", starved, { timeout: 200 }), { code: "timeout", message: /kept changing/ });
+    }, { timeout: 200 }), { code: "timeout", message: /kept changing/ });
     const stop = new AbortController();
     await assert.rejects(update(nc, "js", (tx) => stop.abort(tx.put("starved", "aborted")), { signal: stop.signal }), { name: "AbortError" });
     assert.equal(await get("starved"), "100");

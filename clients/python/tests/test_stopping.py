@@ -82,16 +82,13 @@ class ThreadTest(ServerTest):
 
         return work, started, finish
 
-    async def assert_release_waits(
-        self, key: str, start: Callable[[Lock, Callable[[], None]], Awaitable[object]]
-    ) -> None:
-        """Cancel a block while `start` has work running."""
+    async def assert_release_waits(self, start: Callable[[Lock, Callable[[], None]], Awaitable[object]]) -> None:
+        """Cancel a block in which `start` has begun blocking work."""
         work, started, finish = self.step()
 
         async def job() -> None:
-            async with lock(self.nc, "py", key, ttl=LONG) as held:
+            async with lock(self.nc, "py", self.id(), ttl=LONG) as held:
                 await start(held, work)
-                await asyncio.sleep(60)
 
         task = asyncio.create_task(job())
         while not started.is_set():
@@ -99,27 +96,34 @@ class ThreadTest(ServerTest):
         task.cancel()
         await asyncio.wait([task], timeout=0.3)
         with self.assertRaises(LockBusy):
-            async with try_lock(self.nc, "py", key):
+            async with try_lock(self.nc, "py", self.id()):
                 pass
         finish.set()
-        await self.assert_free(key)
+        await self.assert_free(self.id())
         await asyncio.wait([task])
-        self.assertTrue(task.cancelled())
+
+    async def test_block_that_catches_its_cancellation(self) -> None:
+        async def start(_: Lock, work: Callable[[], None]) -> None:
+            with suppress(asyncio.CancelledError):
+                await asyncio.to_thread(work)
+
+        await self.assert_release_waits(start)
 
     async def test_to_thread(self) -> None:
-        await self.assert_release_waits(self.id(), lambda _, work: asyncio.to_thread(work))
+        await self.assert_release_waits(lambda _, work: asyncio.to_thread(work))
 
     async def test_older_pool(self) -> None:
         pool, loop = ThreadPoolExecutor(1), asyncio.get_running_loop()
         self.addCleanup(pool.shutdown)
         await loop.run_in_executor(pool, time.sleep, 0)
-        await self.assert_release_waits(self.id(), lambda _, work: loop.run_in_executor(pool, work))
+        await self.assert_release_waits(lambda _, work: loop.run_in_executor(pool, work))
 
     async def test_own_thread(self) -> None:
         async def start(_: Lock, work: Callable[[], None]) -> None:
             threading.Thread(target=work).start()
+            await asyncio.sleep(60)
 
-        await self.assert_release_waits(self.id(), start)
+        await self.assert_release_waits(start)
 
     async def test_older_thread_that_checks_the_lock(self) -> None:
         jobs: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
@@ -127,8 +131,9 @@ class ThreadTest(ServerTest):
 
         async def start(held: Lock, work: Callable[[], None]) -> None:
             jobs.put(lambda: held.held and work())
+            await asyncio.sleep(60)
 
-        await self.assert_release_waits(self.id(), start)
+        await self.assert_release_waits(start)
 
     async def test_unrelated_and_idle_threads_do_not_delay_the_release(self) -> None:
         work, _, _ = self.step()

@@ -30,12 +30,17 @@ class Hold:
         self._contender, self._lease, self._task = contender, grant.lease, task
         self._confirmed = grant.sent  # when the last confirmed request was sent
         self._ended: str | None = None  # the cause
-        self._cancellations = 0
+        self._earlier_cancellations = task.cancelling()
+        self._cancellations = 0  # by this hold, until the block ends
         self._timer = task.get_loop().call_later(self._until(VALID_PART), self._expire)
 
     @property
     def held(self) -> bool:
         return self._ended is None and self._until(VALID_PART) > 0
+
+    @property
+    def canceled_from_outside(self) -> bool:
+        return self._task.cancelling() - self._cancellations > self._earlier_cancellations
 
     def require_held(self, revision: int = 0) -> None:
         """Raise LockLost if the hold has ended, or if the lock's key was seen at a `revision` after the token."""
@@ -69,14 +74,13 @@ class Hold:
     @asynccontextmanager
     async def block(self) -> AsyncIterator[None]:
         """Renew the lock while a block runs. A loss cancels the block, and replaces its outcome with LockLost."""
-        earlier_cancellations = self._task.cancelling()
         renewals = spawn(self._keep_renewing())
         try:
             yield
         except asyncio.CancelledError as error:
-            if self._cancellations and self._task.cancelling() - self._cancellations <= earlier_cancellations:
+            if self._cancellations and not self.canceled_from_outside:
                 raise self.loss() from error
-            raise  # The task was also canceled from outside.
+            raise
         except Exception as error:
             if self.held or isinstance(error, LockLost):
                 raise
@@ -89,6 +93,7 @@ class Hold:
             renewals.cancel()
             for _ in range(self._cancellations):
                 self._task.uncancel()
+            self._cancellations = 0
 
     def _until(self, part: float) -> float:
         return self._confirmed + part * self._contender.ttl - monotonic()

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from types import FrameType
 from weakref import WeakValueDictionary
 
 from ._bucket import (
@@ -129,23 +128,22 @@ async def _locked(contender: Contender, timeout: float | None, value: str, once:
         raise ValueError(f"invalid timeout {timeout}: use seconds above 0, or call try_lock")
     if len(value.encode()) > VALUE_BYTES_MAX:
         raise ValueError(f"the value of a lock has at most {VALUE_BYTES_MAX} bytes")
-    held = None
-    threads: set[FrameType] = set()
+    held, interrupted = None, False
     try:
         held = Lock(contender, await _acquire(contender, timeout, value, once))
         async with held._hold.block():
             yield held
     except BaseException as error:
-        # An interrupted block has had no chance to wait for its threads.
-        if held and (isinstance(error, LockLost | TimeoutError) or not isinstance(error, Exception)):
-            threads = held._threads.running()
+        interrupted = isinstance(error, LockLost | TimeoutError) or not isinstance(error, Exception)
         raise
     finally:
+        # An interrupted block has not waited for its threads, even if it has caught the cancellation.
+        threads = held._threads.running() if held and (interrupted or held._hold.canceled_from_outside) else set()
         # The release has its own task, so it continues after this wait, and after a cancellation.
         await asyncio.wait([spawn(_release(contender, threads))], timeout=5 if held else 0.5)
 
 
-async def _release(contender: Contender, threads: set[FrameType]) -> None:
+async def _release(contender: Contender, threads: set[object]) -> None:
     """Release once the threads have ended. If they take longer than the TTL, the lock has expired."""
     if await ended_within(threads, contender.ttl):
         await contender.release()
