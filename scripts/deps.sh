@@ -85,7 +85,8 @@ find_python() {
 # python_environments creates bin/venv for all Python tests and tools. Cancellation works differently since Python 3.12, so
 # clients/python is also tested in bin/venv-other, with an interpreter from the other side of that change.
 python_environments() {
-  local pythons=(python3 python3.{15,14,13,12,11} bin/python/bin/python3) python other='v == 11' version=3.11
+  local pythons=(python3 python3.{15,14,13,12,11} bin/python/bin/python3 ~/.pyenv/versions/3.{15,14,13,12,11}.*/bin/python3)
+  local python other='v == 11' version=3.11
   find_python 'v >= 11' "${pythons[@]}" >/dev/null ||
     debian "Python 3.11 or later with venv" "the Python tests will be skipped" python3-venv
   python=$(find_python 'v >= 11' "${pythons[@]}") || return 0
