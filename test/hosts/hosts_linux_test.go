@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
 )
 
 // latestCluster is the id of the cluster that wrote the latest backup.
