@@ -20,6 +20,10 @@ const (
 	spareShare    = 3  // a window takes this share of the space that no other stream may need
 	minimumShare  = 32 // and at least this share of the limit, because most windows never fill
 	unknownMemory = 2 << 30
+
+	// serverShare is a window's share of a server's disk. Twenty full windows take half of it, or 60% with the engine's
+	// overhead. It does not depend on the other buckets, so it also holds for those that are created concurrently.
+	serverShare = 40
 )
 
 // boundDefaultWindow stores the size bound of a window that comes from the defaults, and raises it with the bucket's own
@@ -51,16 +55,21 @@ func (c streamCall) defaultWindow(cfg *api.StreamConfig) int64 {
 	if size > 0 {
 		bound = min(bound, rewriteFactorMax*size)
 	}
-	for _, l := range c.sharedLimits(cfg) {
+	limits, stored := c.sharedLimits(cfg)
+	for _, l := range limits {
 		bound = min(bound, l.window(size, cfg.Storage))
+	}
+	if free, known := c.svc.cluster.Room(); known && cfg.Storage != api.MemoryStorage {
+		bound = min(bound, (free+stored)/serverShare)
 	}
 	return max(bound, 1)
 }
 
-// sharedLimit is a quota, a disk or a server's memory, in bytes for each replica of the new bucket.
+// sharedLimit is a quota or a server's memory, in bytes for each replica of the new bucket.
 type sharedLimit struct {
 	total   int64   // negative: unlimited
 	claimed float64 // what other streams and their windows may need; a sum of limits could overflow an integer
+	server  bool    // it is the server's quota, which stands for its disk
 }
 
 // window returns the bound that the limit allows for a bucket of the given size, which is 0 if it has no limit.
@@ -70,21 +79,25 @@ func (l sharedLimit) window(size int64, storage api.StorageKind) int64 {
 	}
 	// A quarter stays free for live data that has no reservation.
 	spare := int64(max(0, float64(l.total-l.total/4-size)-l.claimed))
-	bound := max(l.total/minimumShare, min(spare, rewriteFactor*size))
-	if storage == api.MemoryStorage {
+	rewrite := min(spare, rewriteFactor*size)
+	bound := max(l.total/minimumShare, rewrite)
+	switch {
+	case storage == api.MemoryStorage:
 		return bound
+	case l.server:
+		return max(l.total/serverShare, rewrite)
 	}
 	return max(bound, spare/spareShare)
 }
 
-// sharedLimits returns the limits of the account, the server and its hardware for a bucket's kind of storage.
-func (c streamCall) sharedLimits(cfg *api.StreamConfig) []sharedLimit {
+// sharedLimits returns the limits of the account and the server for a bucket's kind of storage, and the bytes that the
+// server stores in it.
+func (c streamCall) sharedLimits(cfg *api.StreamConfig) (limits []sharedLimit, stored int64) {
 	quotas, name := c.streamLimits(cfg).Reserve, c.account.broker.Name()
-	account, server := sharedLimit{total: quotas.Account}, sharedLimit{total: quotas.Server}
+	account, server := sharedLimit{total: quotas.Account}, sharedLimit{total: quotas.Server, server: true}
 	if !quotas.Tiered && account.total > 0 {
 		account.total /= int64(cfg.Replicas)
 	}
-	var stored int64
 	for _, cs := range c.svc.cluster.Streams() {
 		other := cs.Config()
 		if other.Storage != cfg.Storage {
@@ -103,13 +116,10 @@ func (c streamCall) sharedLimits(cfg *api.StreamConfig) []sharedLimit {
 		}
 	}
 	account.claimed /= float64(cfg.Replicas)
-	hardware := sharedLimit{total: -1, claimed: server.claimed}
-	if cfg.Storage == api.MemoryStorage {
-		hardware.total = cmp.Or(c.svc.opts.Defaults.Memory, unknownMemory)
-	} else if free, known := c.svc.cluster.Room(); known {
-		hardware.total = free + stored
+	if limits = []sharedLimit{account, server}; cfg.Storage == api.MemoryStorage {
+		limits = append(limits, sharedLimit{total: cmp.Or(c.svc.opts.Defaults.Memory, unknownMemory), claimed: server.claimed})
 	}
-	return []sharedLimit{account, server, hardware}
+	return limits, stored
 }
 
 // claimOf returns the bytes that one replica of a stream stores, or that its limit and its window's bound allow if that
