@@ -3,6 +3,7 @@ package clusters
 import (
 	"fmt"
 	"slices"
+	"testing"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -10,7 +11,8 @@ import (
 
 // In one run of three, the buckets have a retention window that is longer than the run. No fault then excuses a missing
 // revision: only a purge does. The live watchers are held to that, and so are watchers that resume after the last fault.
-// Unless resumes are strict, the expiry of a key also excuses its values, because these buckets leave no marker for it.
+// Unless resumes are strict, the expiry of a key also excuses its values, because these buckets leave no marker for it. A
+// watcher that resumes afterwards must then not receive them.
 
 // retentionFromSeed is the first seed after those of "make test".
 const retentionFromSeed = 125
@@ -21,13 +23,15 @@ func (w *world) retention(engine string) map[string]string {
 		return nil
 	}
 	metadata := map[string]string{api.MetadataRetain: "3650d"} // Clock faults move log time by up to a year.
-	if engine == "file" {
+	// Each run has both kinds of resumes, and each engine gets both in turn.
+	if (w.seed/3%2 == 0) == (engine == "file") {
 		metadata[api.MetadataResume] = api.ResumeStrict
 	}
 	return metadata
 }
 
 func (b *bucket) retains() bool { return b.Metadata[api.MetadataRetain] != "" }
+func (b *bucket) strict() bool  { return b.Metadata[api.MetadataResume] == api.ResumeStrict }
 
 // writeExpiring writes new keys with a TTL, and leaves them to expire. Other clients usually overwrite or purge theirs first.
 func (c *client) writeExpiring(b *bucket) {
@@ -49,7 +53,7 @@ func (w *world) resume(b *bucket, last uint64) {
 			after += random.Uint64N(last - 1)
 		}
 		v := &watcher{w: w, home: h, b: b, h: b.history, name: fmt.Sprint("resumer", b.Name, h.name), pulls: i%2 == 1,
-			whole: true, last: after, resumed: after}
+			whole: true, last: after, resumed: after, resumedAt: time.Now()}
 		b.history.mu.Lock()
 		b.history.watchers = append(b.history.watchers, v)
 		b.history.mu.Unlock()
@@ -59,8 +63,91 @@ func (w *world) resume(b *bucket, last uint64) {
 
 // mayMissRetained is mayMiss for a write to a bucket with a retention window that followed the watcher's initial view.
 func (j *judge) mayMissRetained(v *watcher, w *op, later []*op, at time.Time) bool {
-	strict := v.b.Metadata[api.MetadataResume] == api.ResumeStrict
-	hides := func(n *op) bool { return !n.from.After(at) && (n.marker == "PURGE" || !strict && j.h.mayExpire(n, at)) }
-	hidden := hides(w) || slices.ContainsFunc(later, hides) || slices.ContainsFunc(j.lost[w.key], hides)
-	return w.marker == "" && hidden
+	purges := func(n *op) bool { return n.marker == "PURGE" && !n.from.After(at) }
+	purged := slices.ContainsFunc(later, purges) || slices.ContainsFunc(j.lost[w.key], purges)
+	return w.marker == "" && (purged || !v.b.strict() && j.mayOmit(w, later, at))
+}
+
+// mayOmit reports whether an ordinary resume may have left out a value by the given time. The value must have left the
+// bucket, and the key must have been without a value because its newest one had expired.
+func (j *judge) mayOmit(w *op, later []*op, at time.Time) bool {
+	lost := j.lost[w.key]
+	if !j.h.mayExpire(w, at) && len(later)+len(lost) < j.h.keep {
+		return false
+	}
+	writes := append([]*op{w}, later...)
+	for i, n := range writes {
+		replaced := at
+		if i < len(later) && later[i].end != 0 && later[i].to.Before(at) {
+			replaced = later[i].to
+		}
+		if !n.from.After(at) && j.h.mayExpire(n, replaced) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(lost, func(n *op) bool { return j.h.mayExpire(n, at) })
+}
+
+// expirySlack is how long after its deadline a value has certainly left a healthy bucket.
+const expirySlack = time.Second
+
+// revived returns an error if an ordinary resume has received the last value of a key that had expired before it began.
+// No delete would follow that value.
+func (j *judge) revived(v *watcher) error {
+	if v.resumed == 0 || v.b.strict() || !j.h.clocks {
+		return nil
+	}
+	for _, s := range v.seen {
+		writes := j.byKey[s.key]
+		if len(writes) == 0 {
+			continue
+		}
+		w := writes[len(writes)-1]
+		unknown := slices.ContainsFunc(j.h.ops, func(o *op) bool { return o.write && o.key == s.key && o.end == 0 })
+		if w.rev == s.rev && w.ttl > 0 && w.marker == "" && !unknown && w.to.Add(w.ttl+expirySlack).Before(v.resumedAt) {
+			return broken([]*op{w}, "%s: %s received revision %d, which had expired before it resumed", v.b.Name, v.name, w.rev)
+		}
+	}
+	return nil
+}
+
+func TestCheckerOfResumes(t *testing.T) {
+	began := time.Unix(1000, 0)
+	for _, c := range []struct {
+		name     string
+		strict   bool
+		keep     int
+		ttls     []time.Duration // of the key's writes, which are a second apart
+		received []uint64
+		legal    bool
+	}{
+		{"omits an expired key", false, 1, []time.Duration{0, time.Second}, nil, true},
+		{"revives an expired key", false, 1, []time.Duration{0, time.Second}, []uint64{2, 3}, false},
+		{"omits a value that was replaced in time", false, 1, []time.Duration{5 * time.Second, 0}, []uint64{3}, false},
+		{"omits a value that is still stored", false, 2, []time.Duration{0, time.Second}, nil, false},
+		{"strict, complete", true, 1, []time.Duration{0, time.Second}, []uint64{2, 3}, true},
+		{"strict, omits an expired key", true, 1, []time.Duration{0, time.Second}, nil, false},
+	} {
+		h, b := &history{bucket: "b", keep: c.keep, clocks: true}, new(bucket)
+		if b.Metadata = map[string]string{api.MetadataRetain: "1h"}; c.strict {
+			b.Metadata[api.MetadataResume] = api.ResumeStrict
+		}
+		for i, ttl := range c.ttls {
+			at := began.Add(time.Duration(i) * time.Second)
+			h.ops = append(h.ops, &op{key: "k", write: true, value: fmt.Sprint(i), expect: -1, ttl: ttl, begin: 2*i + 1, end: 2*i + 2,
+				from: at, to: at, got: entry{rev: uint64(i + 2)}})
+		}
+		v := &watcher{b: b, h: h, resumed: 1, resumedAt: began.Add(time.Minute)}
+		for _, rev := range c.received {
+			v.seen = append(v.seen, seen{"k", rev, v.resumedAt})
+		}
+		v.seen = append(v.seen, seen{"other", 4, v.resumedAt})
+		j, err := h.judge(0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := j.complete(v); (err == nil) != c.legal {
+			t.Errorf("%s: %v", c.name, err)
+		}
+	}
 }

@@ -24,7 +24,8 @@ type watcher struct {
 	pulls bool
 	roams bool // it reconnects to another server when its own is down
 
-	resumed uint64 // the revision after which it began; 0 if it began with an initial view
+	resumed   uint64 // the revision after which it began; 0 if it began with an initial view
+	resumedAt time.Time
 
 	begun  int       // consumers that were created
 	first  int       // how many entries belong to the first one's view
@@ -269,7 +270,7 @@ func (j *judge) complete(v *watcher) error {
 			return broken(all[i:min(i+4, len(all))], "%s: %s received revision %d but not %d, and no skip was reported", v.b.Name, v.name, v.seen[after].rev, w.rev)
 		}
 	}
-	return nil
+	return j.revived(v)
 }
 
 // mayMiss reports whether a watcher was allowed to miss write w, which it passed at the given time. later are the
