@@ -42,7 +42,7 @@ type retainer struct {
 	erasing string // filter of the explicit purge in progress, or ""
 	compact bool   // the purge in progress removes a deleted key, and erases nothing
 	kept    uint64 // the last removed revision, if the archive has its value
-	expired bool   // that revision was removed at the end of its TTL
+	expired bool   // that revision has expired or was evicted, so no marker may follow it
 }
 
 // setRetention wraps a's transaction so that removed messages are recorded in the archive whose window is w. It does nothing
@@ -197,7 +197,7 @@ func (t *retainer) record(m *storage.Message, flags changelog.Flags, lastSeq uin
 	if m.Subject != t.storing && !t.compact {
 		rec.Flags |= changelog.Withdrawn
 	}
-	t.kept, t.expired = m.Seq, rec.Is(changelog.Expired)
+	t.kept, t.expired = m.Seq, rec.Is(changelog.Expired|changelog.Withdrawn)
 	if rec.Is(changelog.Erased) {
 		t.kept = 0
 	}
@@ -209,7 +209,7 @@ func (t *retainer) record(m *storage.Message, flags changelog.Flags, lastSeq uin
 // keeps reports whether the archive has the value of the message that was just removed.
 func (t *retainer) keeps(seq uint64) bool { return t != nil && t.kept == seq }
 
-// keepsExpired is like keeps, for a message that has expired.
+// keepsExpired is like keeps, for a message that has expired or was evicted.
 func (t *retainer) keepsExpired(seq uint64) bool { return t.keeps(seq) && t.expired }
 
 // finish trims the window at the end of a log entry, and returns it.

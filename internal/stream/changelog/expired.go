@@ -3,7 +3,8 @@ package changelog
 import "math"
 
 // A retention window keeps the values of a key that has expired without a marker. No delete follows them, so a client that
-// resumes before them would keep the key forever. Selector.OmitExpired leaves them out, in the Log and in the Archive.
+// resumes before them would keep the key forever. Selector.OmitExpired leaves them out, in the Log and in the Archive. A key
+// that a limit has evicted, or whose value was deleted as a message, counts as expired too.
 
 // OmitExpired deselects the values of the keys that have expired without a marker so far. Later expiries do not count, so
 // the watcher's pending count stays exact.
@@ -53,7 +54,7 @@ func (a *Archive) expiredFrom(subj string) uint64 {
 	stored, _ := a.r.Subject(subj)
 	// An expired record has no successor that links to it, so it is in the key index.
 	if seq := a.indexed(keyPrefix(subj), math.MaxUint64); seq > stored.Last {
-		if newest, ok := a.record(seq); ok && newest.Is(Expired) && !newest.Is(Marker) && newest.After < a.omitBefore {
+		if newest, ok := a.record(seq); ok && newest.Is(Expired|Withdrawn) && !newest.Is(Marker) && newest.After < a.omitBefore {
 			return stored.Last + 1
 		}
 	}

@@ -171,7 +171,7 @@ type Removal struct {
 	Newest uint64
 
 	Retained bool // the retention window has the value, so nothing is withdrawn
-	Expired  bool // it is Retained, its TTL has ended, and no marker reports that
+	Expired  bool // it is Retained, it has expired or was evicted, and no marker reports that
 	Detached bool // it was the key's newest revision and an older one remains, so the key's chain no longer has it
 }
 
