@@ -48,7 +48,8 @@ func (c *call) watchOptions() (o natskv.WatchOptions, reset bool, err error) {
 	if text := c.query.Get("watch"); text != "" && text != "true" && text != "1" {
 		return o, false, failf(http.StatusBadRequest, "invalid watch %q: use watch=true, or omit it", text)
 	}
-	if o.From, reset, err = c.resumePoint(); err == nil {
+	o.Resume = true
+	if o.From, o.View, reset, err = c.resumePoint(); err == nil {
 		o.Filter, err = c.filter()
 	}
 	return o, reset, err
@@ -62,6 +63,11 @@ func (c *call) watch() error {
 		return err
 	}
 	w, err := c.bucket.Watch(c.ctx, o)
+	if err == nil && w.MissedDeletes() {
+		w.Stop()
+		o.From, o.View, reset = 0, 0, true
+		w, err = c.bucket.Watch(c.ctx, o)
+	}
 	if err != nil {
 		return err
 	}
@@ -81,20 +87,32 @@ func (c *call) watch() error {
 	if reset {
 		text += "event: reset\nid\ndata: {}\n\n"
 	}
+	// The position also moves without an event. The client must know it, or a delete of another key, or one from before
+	// the watch began, would reset its next resume.
+	sent := w.Position()
+	moved := func() string {
+		at := w.Position()
+		if at == sent {
+			return ""
+		}
+		sent = at
+		return c.resumeID(at)
+	}
 	for c.send(text) {
 		idle, stop := context.WithTimeout(ctx, keepAlive)
 		e, err := w.Next(idle)
 		stop()
 		switch {
 		case errors.Is(err, context.DeadlineExceeded):
-			text = ": keep-alive\n\n"
+			text = moved() + ": keep-alive\n\n"
 		case err != nil:
+			c.send(moved())
 			return nil
 		case e == nil:
-			text = ": up to date\n\n"
+			text = moved() + ": up to date\n\n"
 		default:
 			data, _ := json.Marshal(newEvent(e)) // An event always encodes.
-			text = fmt.Sprintf("id: %d\ndata: %s\n\n", e.Revision, data) + c.resumeID(e.Revision)
+			text = fmt.Sprintf("id: %d\ndata: %s\n\n", e.Revision, data) + moved()
 		}
 	}
 	return nil

@@ -7,43 +7,60 @@ import (
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // An event's id is its revision. That does not identify a position in a bucket that was restored or recreated, so each
 // event is followed by a block with only an id, REVISION-HISTORY. An EventSource dispatches no event for that block,
-// but sends its id when it reconnects.
+// but sends its id when it reconnects. Within the initial values, the id is REVISION-HISTORY_VIEW; see natskv.Position.
 
-// resumeID returns the id-only block that follows the event for a revision. It is empty until all servers accept such
-// ids.
-func (c *call) resumeID(revision uint64) string {
+// resumeID returns the id-only block for a position. It is empty until all servers accept such ids.
+func (c *call) resumeID(at natskv.Position) string {
 	if c.h.NamesHistory == nil || !c.h.NamesHistory() {
 		return ""
 	}
-	return "id: " + strconv.FormatUint(revision, 10) + "-" + c.bucket.History.ID + "\n\n"
+	id := strconv.FormatUint(at.Revision, 10) + "-" + c.bucket.History.ID
+	if at.View > 0 {
+		id += "_" + strconv.FormatUint(at.View, 10)
+	}
+	return "id: " + id + "\n\n"
 }
 
-// resumePoint returns the first revision that the request asks for, or 0 for the current values. reset is set if the
-// client's values are from an abandoned history of the bucket.
-func (c *call) resumePoint() (from uint64, reset bool, err error) {
+// resumePoint returns the first revision that the request asks for, or 0 for the current values, and the view that it
+// continues. reset is set if the client's values are from an abandoned history of the bucket.
+func (c *call) resumePoint() (from, view uint64, reset bool, err error) {
 	text := c.r.Header.Get("Last-Event-ID")
 	if text == "" {
-		return 0, false, nil
+		return 0, 0, false, nil
 	}
-	revision, history, named := strings.Cut(text, "-")
+	position, viewText, inView := strings.Cut(text, "_")
+	revision, history, named := strings.Cut(position, "-")
 	last, err := strconv.ParseUint(revision, 10, 64)
-	if err != nil || last == math.MaxUint64 {
-		return 0, false, failf(http.StatusBadRequest, "invalid Last-Event-ID %q: use the last id of the event stream", text)
+	if err == nil && inView {
+		view, err = strconv.ParseUint(viewText, 10, 64)
 	}
+	if err != nil || last == math.MaxUint64 {
+		return 0, 0, false, failf(http.StatusBadRequest, "invalid Last-Event-ID %q: use the last id of the event stream", text)
+	}
+	if reset, err = c.checkHistory(max(last, view), history, named); reset || err != nil {
+		return 0, 0, reset, err
+	}
+	return last + 1, view, false, nil
+}
+
+// checkHistory decides whether a client that has seen a history up to a revision must start over. named is false if it
+// has sent only the revision.
+func (c *call) checkHistory(last uint64, history string, named bool) (reset bool, err error) {
 	switch info, h := c.bucket.Info, c.bucket.History; {
 	case last <= info.State.LastSeq && (!named && !h.Abandoned(last) || named && h.Continues(history, last)):
-		return last + 1, false, nil
+		return false, nil
 	case !named && last <= info.State.LastSeq && info.Config.Metadata[api.MetadataResume] != api.ResumeStrict: // It was skipped.
 	case !named:
-		return 0, false, failf(http.StatusGone, "cannot resume after revision %d, because the bucket is at revision %d: start a new watch", last, info.State.LastSeq)
+		return false, failf(http.StatusGone, "cannot resume after revision %d, because the bucket is at revision %d: start a new watch", last, info.State.LastSeq)
 	case info.Config.Metadata[api.MetadataResume] == api.ResumeStrict:
-		return 0, false, failf(http.StatusGone, "cannot resume after revision %d, because the bucket was restored or recreated: start a new watch", last)
+		return false, failf(http.StatusGone, "cannot resume after revision %d, because the bucket was restored or recreated: start a new watch", last)
 	}
-	return 0, true, nil
+	return true, nil
 }
 
 // confirmHistory fails if the bucket has started a new history since it was opened. A watch that has resumed in between

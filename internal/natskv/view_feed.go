@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"strconv"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -54,8 +53,7 @@ func (w *Watcher) reached(revision uint64) {
 func (w *Watcher) feedStatus(m *nats.Msg) error {
 	f := &w.feed
 	if m.Header.Get("Description") != api.RemovalsDescription {
-		// Heartbeats keep the position within the server's windows while only other keys change.
-		if last, err := strconv.ParseUint(m.Header.Get("Nats-Last-Stream"), 10, 64); err == nil && m.Header.Get("Nats-Consumer-Stalled") == "" {
+		if last, ok := passedOver(m); ok {
 			w.reached(last)
 		}
 		return nil

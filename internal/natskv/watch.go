@@ -3,6 +3,7 @@ package natskv
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -33,6 +34,9 @@ var ErrEnded = fmt.Errorf("%w: the server ended it", ErrInterrupted)
 // ErrReplaced means that the bucket no longer has the history that was followed.
 var ErrReplaced = errors.New("the bucket was restored or recreated")
 
+// ErrMissedDeletes means that a resumed watch continues, but that keys may have been deleted without its notice.
+var ErrMissedDeletes = errors.New("the watch may have missed deletes")
+
 // WatchOptions select the entries of a watch.
 type WatchOptions struct {
 	Filter   string // a key or a pattern of keys
@@ -40,7 +44,10 @@ type WatchOptions struct {
 	NoValues bool
 
 	History, UpdatesOnly bool // without From: start with every stored revision, or with none
-	Resume               bool // for Follow and Entries: continue after the last entry if the watch is interrupted
+	// Resume makes Follow and Entries continue after an interruption. It also turns a skipped delete into an interruption;
+	// see Watcher.MissedDeletes.
+	Resume bool
+	View   uint64 // with From and Resume: the Position.View of the watch that this one continues
 
 	feed bool // ask for the feed; Next can then return errFeedEvent
 }
@@ -65,7 +72,28 @@ type Watcher struct {
 	live     bool   // Next has reported the end of the initial view
 	settled  bool   // the server had nothing more to send after the last delivery
 	feed     feedState
+
+	start  *api.WatchStart // nil without WatchOptions.Resume, and from a server before 0.8
+	passed uint64          // see Position
 }
+
+// Position is where a watch can resume.
+type Position struct {
+	Revision uint64 // every entry up to it was received; it may belong to another key
+	View     uint64 // the revision of the initial values, if they are incomplete
+}
+
+// Position returns where the watch stands after the last result of Next. It is zero if it must start over.
+func (w *Watcher) Position() Position {
+	if w.start != nil && 0 < w.passed && w.passed < w.start.Revision {
+		return Position{w.passed, w.start.Revision}
+	}
+	return Position{Revision: w.passed}
+}
+
+// MissedDeletes reports whether keys may have gone between WatchOptions.From and the first entry. It needs
+// WatchOptions.Resume, and a server of version 0.8 or later.
+func (w *Watcher) MissedDeletes() bool { return w.start != nil && w.start.MissedDeletes }
 
 // Watch starts a watch. ctx bounds only the start. The caller must stop the watcher.
 func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
@@ -107,6 +135,9 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	}
 	if o.feed {
 		cfg.Metadata = map[string]string{api.MetadataRemovals: string(api.FeedValues)}
+	} else if o.Resume {
+		view, _ := json.Marshal(api.View{Revision: o.View, History: o.History}) // Numbers and flags always encode.
+		cfg.Metadata = map[string]string{api.MetadataView: string(view)}
 	}
 	consumer, err := b.js.CreateOrUpdatePushConsumer(start, b.Info.Config.Name, cfg)
 	if err = cmp.Or(start.denied(), err); err != nil {
@@ -117,6 +148,10 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	w.consumer, w.initial = info.Name, info.NumPending+info.Delivered.Consumer
 	w.live = o.feed && o.From > 0 // A view that resumes has its initial values.
 	w.settled, w.feed.asked = w.initial == 0, o.feed
+	w.passed = max(o.From, 1) - 1
+	if json.Unmarshal([]byte(info.Config.Metadata[api.MetadataWatchStart]), &w.start) != nil {
+		w.start = nil
+	}
 	return w, nil
 }
 
@@ -124,7 +159,10 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 // that of ctx, the watcher must not be used again.
 func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
 	if !w.live && w.received >= w.initial {
-		w.live = true
+		// The view's last revision may belong to another key, or to a marker that is gone.
+		if w.live = true; w.start != nil && w.start.Revision > w.revision {
+			w.passed = w.start.Revision
+		}
 		return nil, nil
 	}
 	heard, silence := time.Now().Add(-w.quiet), time.NewTimer(w.silence-w.quiet)
@@ -176,7 +214,7 @@ func (w *Watcher) entry(m *nats.Msg) (*Entry, error) {
 	}
 	e := w.bucket.entry(m.Subject, m.Header, m.Data, meta.Sequence.Stream, meta.Timestamp)
 	w.reached(e.Revision)
-	w.revision, e.Pending = e.Revision, meta.NumPending
+	w.revision, w.passed, e.Pending = e.Revision, e.Revision, meta.NumPending
 	return e, nil
 }
 
@@ -191,6 +229,9 @@ func (w *Watcher) control(m *nats.Msg) error {
 	if sent := m.Header.Get("Nats-Last-Consumer"); sent != "" && sent != strconv.FormatUint(w.received, 10) {
 		return fmt.Errorf("%w: a message was lost", ErrInterrupted)
 	}
+	if last, ok := passedOver(m); ok && w.start != nil {
+		w.passed = last
+	}
 	if w.feed.asked {
 		if err := w.feedStatus(m); err != nil {
 			return err
@@ -202,6 +243,13 @@ func (w *Watcher) control(m *nats.Msg) error {
 		}
 	}
 	return nil
+}
+
+// passedOver returns the revision up to which a heartbeat says that the server has sent everything. That keeps a position
+// within the server's windows while only other keys change.
+func passedOver(m *nats.Msg) (revision uint64, ok bool) {
+	revision, err := strconv.ParseUint(m.Header.Get("Nats-Last-Stream"), 10, 64)
+	return revision, err == nil && m.Header.Get("Nats-Consumer-Stalled") == ""
 }
 
 // Stop ends the watch.
@@ -271,7 +319,8 @@ func (b *Bucket) Entries(ctx context.Context, o WatchOptions) iter.Seq2[*Entry, 
 // Follow watches the bucket until ctx is done or the connection is closed for good. After an interruption it starts a
 // new watch, which delivers the initial values again unless o.Resume is set. fn receives each result of Watcher.Next,
 // and the error if a watch fails to start. If the bucket has a new history, in which the watch cannot resume, fn
-// receives ErrReplaced and then the current values.
+// receives ErrReplaced and then the current values. Before the entries of a resume that may lack a delete, it receives
+// ErrMissedDeletes.
 func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, error)) {
 	var last *Entry
 	first, history := true, b.History
@@ -286,7 +335,7 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 				return err
 			}
 			if !now.History.Continues(history.ID, max(o.From, 2)-1) || last != nil && now.lost(ctx, last) {
-				b, last, o.From, o.UpdatesOnly = now, nil, 0, false
+				b, last, o.From, o.View, o.UpdatesOnly = now, nil, 0, 0, false
 				fn(nil, ErrReplaced)
 			}
 			history = now.History
@@ -302,12 +351,19 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 				return err
 			}
 		}
-		return w.each(ctx, func(e *Entry) {
+		if w.MissedDeletes() {
+			fn(nil, ErrMissedDeletes)
+		}
+		err = w.each(ctx, func(e *Entry) {
 			if progress(); o.Resume && e != nil {
-				last, o.From = e, e.Revision+1
+				last = e
 			}
 			fn(e, nil)
 		})
+		if at := w.Position(); o.Resume && at.Revision > 0 {
+			o.From, o.View = at.Revision+1, at.View
+		}
+		return err
 	})
 }
 

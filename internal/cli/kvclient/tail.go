@@ -15,6 +15,7 @@ import (
 
 // Tail calls fn for each entry of a watch until ctx is done, fn fails, or the server refuses the watch. After an outage
 // it resumes after the last entry. If the bucket was restored or recreated, it starts over with the current values.
+// notify reports both, and deletes that it may have missed.
 func (c Client) Tail(ctx context.Context, b *natskv.Bucket, filter string, o WatchOptions, notify func(string), fn func(jetstream.KeyValueEntry) error) error {
 	switch {
 	case !kv.ValidPattern(filter):
@@ -33,6 +34,11 @@ func (c Client) Tail(ctx context.Context, b *natskv.Bucket, filter string, o Wat
 		case ctx.Err() != nil:
 		case errors.Is(err, natskv.ErrReplaced):
 			notify(fmt.Sprintf("bucket %s was restored or recreated, so the watch starts over with its current values", b.Name))
+		case errors.Is(err, natskv.ErrMissedDeletes):
+			if !o.SkipDeletes {
+				notify(fmt.Sprintf("warning: the watch of %s > %s may have missed deletes that the server no longer has; "+
+					"start a new watch to see the current keys", b.Name, filter))
+			}
 		case refused != nil && !natskv.Temporary(err) && (!started || refused.Code == 400 || refused.Code == 403),
 			!started && natskv.Denied(err):
 			cancel(err)

@@ -58,6 +58,7 @@ type Consumer struct {
 	throttled   bool  // it is listed in Service.throttled; guarded by mu
 
 	takenOver bool // it continues a watcher whose server was lost; guarded by mu
+	progress  viewProgress
 
 	view *heldView // nil unless its frozen view is charged to the account; guarded by mu
 
@@ -147,6 +148,9 @@ func (c *Consumer) run(w *worker) (again bool) {
 	if result.askFlow {
 		c.listenForFlow()
 	}
+	if c.shareView(result.interrupted); result.viewSent {
+		c.set.svc.failover.updated(c) // A takeover need not plan the view any more.
+	}
 	if t.Gap != (consumer.Gap{}) {
 		c.set.reportSkip(&w.out, c.name, t.Gap)
 	}
@@ -182,6 +186,9 @@ type turnResult struct {
 	expired  bool  // the inactive threshold has passed
 	askFlow  bool  // the first flow control request is among the messages
 	deadline int64 // when the next turn is due at the latest
+
+	interrupted *openView // its client may have missed deliveries
+	viewSent    bool      // the last value of a large view is among the messages
 }
 
 // step runs the consumer's state machine for one turn. If briefOnly is set and the turn could take long, it does
@@ -198,9 +205,8 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if t.Interest = c.set.binds; c.machine.IsPull() {
 		t.Interest = c.set.interest // Clients collect the replies to pull requests with a wildcard.
 	}
-	if c.doubted.Load() {
-		c.doubted.Store(false)
-		c.machine.Doubt()
+	if c.doubted.Load() && c.doubt() {
+		d.interrupted = c.progress.open
 	}
 	if c.acknowledged {
 		c.limitTracked()
@@ -210,6 +216,10 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	}
 	if c.settleView(); c.view != nil && t.Messages() > 0 {
 		c.view.active.Store(t.Now)
+	}
+	if d.viewSent = c.progress.sending && !c.machine.InView(); d.viewSent {
+		c.progress.sending = false
+		c.settleProgress()
 	}
 	c.setThrottled(c.acknowledged && c.machine.Throttled())
 	c.chargePulls(c.machine.PullMemory())
@@ -315,7 +325,12 @@ func (c *Consumer) onFlow(m *broker.Msg) {
 	processed, _ := strconv.ParseUint(string(header.Get(m.Header, "Nats-Last-Stream")), 10, 64)
 	wake := false
 	c.locked(func() {
+		confirmed := c.machine.Receipt().Confirmed
 		wake = c.machine.FlowReply(m.Subject, processed, c.set.sched.clock.now())
+		if c.progress.interrupted && c.machine.Receipt().Confirmed != confirmed {
+			c.progress.interrupted = false
+			c.settleProgress()
+		}
 		c.collect()
 	})
 	c.propose()

@@ -1,7 +1,9 @@
 package delivery
 
 import (
+	"encoding/json"
 	"errors"
+	"maps"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -49,11 +51,14 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	defer s.tracking.addConfig(-charge)
 	log := s.changeLog(source)
 	var refused *api.Error
+	var start *api.WatchStart
 	view, expired := new(heldView), source.ExpiryBacklog()
 	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
 		if spec, refused = s.planStart(r, log, &cfg); refused == nil && (consumer.HoldsFirst(&cfg) || expired != nil && consumer.IsWatcher(&cfg)) {
-			spec.First, spec.Expired = r.(*stream.FrozenView).Keep(), expired
-			view.size, view.written = int64(source.StoredBytes()), int64(source.WrittenBytes())
+			view.hold(source, r, &spec, expired)
+		}
+		if _, asks := cfg.View(); asks {
+			start = &api.WatchStart{View: spec.View, MissedDeletes: spec.MissedDeletes(r)}
 		}
 		return spec
 	}, &cfg)
@@ -68,8 +73,14 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 		return nil, refused
 	}
 	c.chargeView(view)
+	c.beginView()
 	s.svc.failover.created(c, &cfg)
 	s.adviseCreated(&cfg)
+	if start != nil {
+		text, _ := json.Marshal(start) // Numbers and flags always encode.
+		info.Config.Metadata = maps.Clone(info.Config.Metadata)
+		info.Config.Metadata[api.MetadataWatchStart] = string(text)
+	}
 	return info, nil
 }
 

@@ -112,6 +112,7 @@ type watcherState struct {
 	Start     consumer.Start     `json:"Start"`
 	Delivered consumer.Mark      `json:"Delivered"`
 	Receipt   consumer.Receipt   `json:"Receipt,omitzero"`
+	View      api.View           `json:"View,omitzero"`      // zero from a release before 0.8
 	Pull      *pullClient        `json:"Pull,omitempty"`     // requires meta.FormatChangeLog
 	Readable  []string           `json:"Readable,omitempty"` // Config.Readable, which Config's JSON omits
 	Created   int64              `json:"Created,omitempty"`  // the stream's creation time in Unix nanoseconds; 0 from an earlier release
@@ -136,7 +137,7 @@ func stateOf(c *Consumer) (one []watcherState) {
 		}
 		w.Config.Name, w.Readable = c.name, w.Config.Readable
 		w.Start, w.Delivered = c.machine.Progress()
-		w.Receipt = c.machine.Receipt()
+		w.Receipt, w.View = c.machine.Receipt(), c.machine.View()
 		if c.machine.HasFeed() {
 			// The next server may not have the feed, and would not know the position among the removals. The jump makes the
 			// client resume by itself.
@@ -289,9 +290,9 @@ func (f *failover) peerChanged(server uint64, _ string, up bool) {
 func (f *failover) peerLost(server uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, w := range f.remote { // order: each is independent
+	for k, w := range f.remote { // order: each is independent
 		if w.server == server {
-			f.markLost(w)
+			f.markLost(k, w)
 		}
 		if w.passedTo == server {
 			w.passedTo = 0 // The peer may restart and forget the watchers that were passed to it.
@@ -301,8 +302,11 @@ func (f *failover) peerLost(server uint64) {
 
 // markLost, forget, remember and rememberLost keep the count f.lost equal to the number of lost watchers in f.remote.
 // f.mu is held.
-func (f *failover) markLost(w *remoteWatcher) {
+func (f *failover) markLost(k watcherKey, w *remoteWatcher) {
 	if w.lost.IsZero() {
+		if v := w.openView(k.stream); v != nil {
+			f.svc.openViews.add(k.account, v)
+		}
 		w.lost = time.Now()
 		f.lost++
 	}
@@ -346,7 +350,7 @@ func (f *failover) mayReplicate(k watcherKey) bool {
 func (f *failover) rememberLost(k watcherKey, w *remoteWatcher) {
 	f.remember(k, w)
 	if f.remote[k] == w {
-		f.markLost(w)
+		f.markLost(k, w)
 	}
 }
 

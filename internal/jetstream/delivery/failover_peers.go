@@ -21,6 +21,8 @@ type watcherUpdate struct {
 	Lost    []string       `json:"Lost,omitempty"`    // the sender can no longer deliver to these
 	Orphans []watcherState `json:"Orphans,omitempty"` // their server is lost; the receiver is to recreate them
 	Sync    bool           `json:"Ask,omitempty"`     // requests all of the receiver's watchers; names no stream
+
+	Interrupted *openView `json:"Interrupted,omitempty"` // its client may resume inside it; releases before 0.8 ignore this
 }
 
 // sendUpdates tells the peers about new and ended watchers. A peer that has just connected is sent all watchers.
@@ -139,6 +141,9 @@ func (f *failover) receive(from uint64, payload []byte) error {
 
 func (f *failover) apply(from uint64, u *watcherUpdate) {
 	key := func(name string) watcherKey { return watcherKey{u.Account, u.Stream, name} }
+	if u.Interrupted != nil {
+		f.svc.openViews.add(u.Account, u.Interrupted)
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if u.Sync {
@@ -159,7 +164,7 @@ func (f *failover) apply(from uint64, u *watcherUpdate) {
 	}
 	for _, name := range u.Lost {
 		if w := f.remote[key(name)]; w != nil && w.server == from {
-			f.markLost(w)
+			f.markLost(key(name), w)
 		}
 	}
 }

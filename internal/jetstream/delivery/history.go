@@ -74,6 +74,7 @@ func startOver(cfg *api.ConsumerConfig) {
 func (s *Set) planOver(r storage.Reader, log *changelog.Log, w *watcherState) consumer.Spec {
 	startOver(&w.Config)
 	spec := consumer.Spec{Config: w.Config, Start: consumer.StartOf(r, &w.Config), Delivered: consumer.Mark{Consumer: w.Delivered.Consumer}}
+	spec.View = consumer.ViewOf(r, &w.Config)
 	if spec.FeedStart.Log = log; w.Pull != nil || s.group.Config().StrictResume() {
 		spec.Delivered.Consumer += sequenceJump
 	}

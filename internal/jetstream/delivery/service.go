@@ -91,6 +91,7 @@ type Service struct {
 	throttled  throttled
 	schedulers tenant.Slot[*scheduler]
 	orphans    orphans
+	openViews  openViews
 
 	mu   sync.RWMutex
 	sets map[Group]*Set

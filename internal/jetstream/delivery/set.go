@@ -257,6 +257,7 @@ func (s *Set) remove(c *Consumer, status string) {
 	s.mu.Unlock()
 	if had {
 		var out broker.Batch
+		c.endView(false)
 		c.end(&out, c.endStatus(status))
 		s.svc.failover.removed(c, status)
 		out.Flush()
@@ -266,6 +267,7 @@ func (s *Set) remove(c *Consumer, status string) {
 // expire deletes a consumer that has exceeded its inactive threshold.
 func (s *Set) expire(c *Consumer) {
 	if !c.replicated {
+		c.endView(true)
 		s.remove(c, "")
 		s.adviseAction(c.name, "DELETED", "delete")
 		return

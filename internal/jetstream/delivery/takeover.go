@@ -20,17 +20,24 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 	if h := source.History(); h != nil && w.History != "" && !h.Continues(w.History, w.Delivered.Stream) {
 		replaced = true
 	}
+	view, expired := new(heldView), source.ExpiryBacklog()
 	plan := func(r storage.Reader) consumer.Spec {
 		if replaced && s.issuesRevisions() {
 			return s.planOver(r, log, w)
 		}
-		spec := consumer.Spec{Config: w.Config, Start: w.Start, Delivered: w.Delivered, Receipt: w.Receipt}
+		spec := consumer.Spec{Config: w.Config, Start: w.Start, Delivered: w.Delivered, Receipt: w.Receipt, View: w.View}
 		if planted.WatchSkips.On() {
 			spec.Delivered.Stream = r.State().LastSeq
 		}
-		from := max(w.Start.Seq, w.Start.Snap+1, spec.Delivered.Stream+1)
+		from := max(w.Start.Seq, spec.Delivered.Stream+1, s.group.Config().FirstSeq)
+		if w.View.Revision == 0 { // An earlier release records only this much of the view.
+			from = max(from, w.Start.Snap+1)
+		}
 		if log != nil && consumer.IsWatcher(&w.Config) {
-			spec.FeedStart = s.planResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
+			spec.FeedStart.Log = log
+			if s.planView(r, &spec, from); from <= spec.View.Revision {
+				view.hold(source, r, &spec, expired)
+			}
 		}
 		// Force the client to create a new consumer (see sequenceJump) in three cases:
 		//   - The stream has lost what the client has seen, as a memory stream does; see CheckHistory.
@@ -40,7 +47,8 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		//     accept a wrong message if consumer sequences were reused.
 		incomplete := spec.FeedStart.Skipped != consumer.Gap{}
 		lost := s.group.IsLeader() && w.Delivered.Stream > r.State().LastSeq
-		if w.Delivered.Consumer > 0 && (incomplete || lost || w.Pull != nil) || incomplete && s.group.Config().StrictResume() {
+		_, asksForGaps := w.Config.View()
+		if w.Delivered.Consumer > 0 && (incomplete || lost || w.Pull != nil) || incomplete && (asksForGaps || s.group.Config().StrictResume()) {
 			spec.Delivered.Consumer += sequenceJump
 			spec.FeedStart.Skipped = consumer.Gap{}
 		}
@@ -51,6 +59,8 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		return
 	}
 	c.locked(func() { c.takenOver = true })
+	c.chargeView(view)
+	c.beginView()
 	if w.Pull != nil {
 		c.resumePulls(w.Pull)
 	} else {

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // A watcher reads its initial values from a frozen view, which keeps them in memory or on disk even after they are
@@ -33,6 +36,12 @@ type heldView struct {
 	place        *list.Element // nil once it is removed
 	older, newer *heldView     // of the same stream
 	charge       int64
+}
+
+// hold makes a new consumer read its initial values from r, the *stream.FrozenView on which it is planned.
+func (v *heldView) hold(source *stream.Stream, r storage.Reader, spec *consumer.Spec, expired func(*storage.Message) bool) {
+	spec.First, spec.Expired = r.(*stream.FrozenView).Keep(), expired
+	v.size, v.written = int64(source.StoredBytes()), int64(source.WrittenBytes())
 }
 
 // cost estimates the bytes that the view keeps beyond the older views of its stream. Views share every message that was

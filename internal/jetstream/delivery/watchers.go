@@ -121,6 +121,13 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 	spec.FeedStart.Log = log
 	from := consumer.ResumePoint(r, log, cfg)
 	copies := feed && cfg.FeedMode() != api.FeedValues // A view reloads after a gap.
+	switch {
+	case feed:
+	case cfg.DeliverPolicy == api.DeliverByStartSequence && log != nil:
+		spec.View = s.resumedView(r, cfg)
+	default:
+		spec.View = consumer.ViewOf(r, cfg)
+	}
 	if from == 0 {
 		if copies {
 			spec.FeedStart.Salvage(r)
@@ -130,8 +137,7 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 	if from = max(from, config.FirstSeq); feed {
 		from = max(from, min(cfg.FeedSince(), r.State().LastSeq)+1)
 	}
-	spec.FeedStart = s.planResume(r, log, cfg, from)
-	if copies {
+	if s.planView(r, &spec, from); copies {
 		spec.FeedStart.Salvage(r)
 	}
 	spec.Start.Seq = min(spec.Start.Seq, max(from, spec.FeedStart.From))

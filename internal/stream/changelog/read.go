@@ -40,6 +40,25 @@ func (l *Log) Previous(seq uint64) (prev uint64, ok bool) {
 	return 0, false
 }
 
+// Predecessor returns the newest message at or below upTo of the key of revision seq. It returns the zero Message if that
+// is below from, was purged or does not exist. known is false if the log does not reach back far enough to tell.
+func (l *Log) Predecessor(seq, from, upTo uint64) (m storage.Message, known bool) {
+	for seq >= from {
+		c, e := l.entry(seq)
+		switch {
+		case e == nil:
+			return m, false
+		case seq > upTo:
+			seq = e.prev
+		case l.readable(&Selector{Since: l.last + 1}, e):
+			return c.message(e), true
+		default:
+			return m, true
+		}
+	}
+	return m, true
+}
+
 // Floor returns the first revision of the window. It can rise at any time.
 func (l *Log) Floor() uint64 { return l.floor(*l.chunks.Load()) }
 

@@ -33,6 +33,9 @@ type Spec struct {
 	Receipt Receipt
 	// Replica is set if Config asks for the feed.
 	Replica Replica
+	// View is set for a watcher with initial values, also after it has delivered them; see view.go.
+	View        api.View
+	overwritten []storage.Message // see first
 }
 
 // Consumer is the machine of one consumer, on the server that delivers for it. It has no lock: its
@@ -48,6 +51,9 @@ type Consumer struct {
 	deliverTo string // DeliverAddress of cfg
 	created   int64
 	start     Start
+	view      api.View
+
+	reportsDeletes bool // see breakSequence
 
 	source  source
 	events  *events // nil unless it has asked for the feed
@@ -84,7 +90,7 @@ type delivery struct {
 // New makes a consumer. acks is its replicated state so far, nil for a new one.
 func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 	c := &Consumer{
-		stream: spec.Stream, name: spec.Name, cfg: spec.Config, created: spec.Created, start: spec.Start,
+		stream: spec.Stream, name: spec.Name, cfg: spec.Config, created: spec.Created, start: spec.Start, view: spec.View,
 		acks: acks, deliverTo: spec.Config.DeliverAddress(),
 		ackPrefix: "$JS.ACK." + spec.Stream + "." + spec.Name + ".",
 		unbound:   now, lastAsked: now,
@@ -109,10 +115,13 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		if h, ok := spec.First.(storage.HeaderReader); ok && c.cfg.HeadersOnly {
 			h.HeadersOnly() // An update of the configuration lets go of it.
 		}
-		c.source.hold(spec.First, now)
+		c.source.hold(spec.First, spec.overwritten, now)
 		c.skipExpired(r, spec.Expired)
 	}
 	c.events = newEvents(r, &spec)
+	if _, asks := c.cfg.View(); asks && c.source.feed != nil && c.events == nil {
+		c.reportsDeletes, c.source.feed.lost = true, Gap{} // The creator reports a gap at the start.
+	}
 	c.flow, c.pausing = newFlow(), c.paused(now)
 	c.receipt = receipt{Receipt: spec.Receipt, watched: spec.Watched}
 	c.Doubt() // The previous server may have failed before its last deliveries arrived.

@@ -15,7 +15,7 @@ func (c *Consumer) skipExpired(r storage.Reader, expired func(*storage.Message) 
 	}
 	scan, t := *f, Turn{Reader: r, MsgsMax: math.MaxInt}
 	var live []uint64
-	for m := new(storage.Message); scan.find(&t, m); scan.cursor.Advance(m.Seq) {
+	for m := new(storage.Message); scan.findHeld(&t, m); scan.cursor.Advance(m.Seq) {
 		if !expired(m) {
 			live = append(live, m.Seq)
 		}

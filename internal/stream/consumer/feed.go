@@ -373,9 +373,8 @@ func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, f
 		return w
 	}
 	if cfg.HeadersOnly {
-		// A headers-only consumer may be resuming a key listing. Clients detect the end of a listing by counting
-		// messages, so superseded revisions would end it too early. Bypass the change log and deliver only stored
-		// revisions.
+		// This may be the resume of a key listing that the server does not recognize, which superseded revisions would end
+		// too early; see view.go. Changes are missing anyway, so deliver only the stored revisions.
 		w.From = end
 	}
 	if !unaffected(r, log, Filters(cfg), from, w.From) {

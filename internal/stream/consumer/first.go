@@ -24,6 +24,27 @@ type first struct {
 	held   storage.Frozen
 	cursor Cursor // reads held, which never changes
 	expiry int64  // when the view is released, in Unix nanoseconds
+
+	// overwritten lists, in order, the initial values that a resumed watcher does not find in held any more. One without
+	// a subject is in held's archive.
+	overwritten []storage.Message
+}
+
+func (f *first) pending() uint64 { return f.cursor.Pending() + uint64(len(f.overwritten)) }
+
+func (f *first) position() uint64 {
+	if len(f.overwritten) > 0 {
+		return min(f.cursor.Position(), f.overwritten[0].Seq)
+	}
+	return f.cursor.Position()
+}
+
+func (f *first) advance(seq uint64) {
+	if len(f.overwritten) > 0 && f.overwritten[0].Seq == seq {
+		f.overwritten, f.cursor.next = f.overwritten[1:], max(f.cursor.next, seq+1)
+	} else {
+		f.cursor.Advance(seq)
+	}
 }
 
 // firstMax is how long a slow client may take to read its initial values from the frozen view of the stream. After
@@ -144,13 +165,13 @@ func (s *source) reset(r storage.Reader, seq, snap uint64) {
 
 // hold makes the consumer read its initial values from held, a frozen (point-in-time) view of the stream. Later
 // messages come from the current stream. Call it before the first delivery.
-func (s *source) hold(held storage.Frozen, now int64) {
+func (s *source) hold(held storage.Frozen, overwritten []storage.Message, now int64) {
 	from, end := s.cursor.next, cmp.Or(s.cursor.end, held.State().LastSeq+1)
-	if from >= end || s.cursor.pending == 0 {
+	if from >= end || s.cursor.pending == 0 && len(overwritten) == 0 {
 		held.Release()
 		return
 	}
-	s.first = &first{held: held, cursor: s.cursor, expiry: now + int64(firstMax)}
+	s.first = &first{held: held, cursor: s.cursor, expiry: now + int64(firstMax), overwritten: overwritten}
 	s.cursor = Cursor{filters: s.cursor.filters, next: end, end: s.cursor.end}
 }
 
@@ -167,7 +188,7 @@ func (s *source) thaw(r storage.Reader) {
 	if s.first == nil {
 		return
 	}
-	before := s.first.cursor.pending + s.cursor.pending
+	before := s.first.pending() + s.cursor.pending
 	s.cursor = Cursor{filters: s.cursor.filters, next: s.first.cursor.next, snap: s.first.cursor.snap, end: s.cursor.end}
 	s.cursor.Recount(r)
 	s.release()
@@ -182,7 +203,7 @@ func (s *source) thaw(r storage.Reader) {
 func (s *source) settle(r storage.Reader, now int64) {
 	switch {
 	case s.first == nil:
-	case s.first.cursor.Pending() == 0:
+	case s.first.pending() == 0:
 		s.release()
 	case now >= s.first.expiry:
 		s.thaw(r)
@@ -193,7 +214,7 @@ func (s *source) settle(r storage.Reader, now int64) {
 func (s *source) pending() uint64 {
 	n := s.cursor.Pending()
 	if s.first != nil {
-		n += s.first.cursor.Pending()
+		n += s.first.pending()
 	}
 	if s.feed != nil {
 		n += s.feed.pending
@@ -205,7 +226,7 @@ func (s *source) pending() uint64 {
 func (s *source) position() uint64 {
 	switch {
 	case s.first != nil:
-		return s.first.cursor.Position()
+		return s.first.position()
 	case s.feed != nil && s.cursor.Pending() == 0:
 		return s.feed.next
 	}
@@ -215,8 +236,8 @@ func (s *source) position() uint64 {
 // advance moves past a message that was found.
 func (s *source) advance(seq uint64) {
 	switch {
-	case s.first != nil && s.first.cursor.Pending() > 0:
-		s.first.cursor.Advance(seq)
+	case s.first != nil && s.first.pending() > 0:
+		s.first.advance(seq)
 	case s.feed != nil && s.cursor.Pending() == 0:
 		s.feed.next = seq + 1
 		s.feed.pending--
@@ -286,8 +307,26 @@ func (s *source) findOne(t *Turn, into *storage.Message) bool {
 	return true
 }
 
-// find loads the next message from the frozen view.
+// find loads the next initial value.
 func (f *first) find(t *Turn, into *storage.Message) bool {
+	found := f.findHeld(t, into)
+	if t.Err != nil || len(f.overwritten) == 0 || found && into.Seq < f.overwritten[0].Seq {
+		return found
+	}
+	if *into = f.overwritten[0]; into.Subject == "" {
+		archive := changelog.OpenArchive(f.held)
+		if archive == nil {
+			t.Err = f.held.Err()
+			return false
+		}
+		*into = archive.Retained(into.Seq)
+		t.Err = archive.Err()
+	}
+	return t.Err == nil
+}
+
+// findHeld loads the next message from the frozen view.
+func (f *first) findHeld(t *Turn, into *storage.Message) bool {
 	for f.cursor.Pending() > 0 {
 		m := t.next(f.held, &f.cursor)
 		if m == nil {

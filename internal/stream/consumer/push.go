@@ -120,6 +120,9 @@ func (c *Consumer) servePush(t *Turn) {
 		if c.events != nil && t.Err == nil {
 			c.report(t) // After peek, which may find a gap.
 		}
+		if c.reportsDeletes && t.Err == nil {
+			c.breakSequence(t.Reader)
+		}
 		if !ok {
 			if c.cfg.AckPolicy == api.AckFlowControl && c.Throttled() && c.flow.outstanding > 0 {
 				c.askFlow(t) // The limit may have dropped since the last delivery, and only a reply acknowledges.
@@ -127,10 +130,13 @@ func (c *Consumer) servePush(t *Turn) {
 			c.settleReceipt(t)
 			return
 		}
+		confirm := c.receipt.doubt && d.msg.Seq <= c.view.Revision
 		c.receipt.Last, c.receipt.doubt = d.msg.Seq, false
 		size := c.send(d, c.deliverTo, c.cfg.DeliverGroup, "", t)
 		c.putOffHeartbeat(t.Now)
-		c.countFlow(t, size)
+		if c.countFlow(t, size); confirm {
+			c.askFlow(t) // A reply shows that the client has accepted the sequence, and will not resume inside the view.
+		}
 	}
 }
 

@@ -55,6 +55,9 @@ func (c *Consumer) Doubt() {
 	}
 }
 
+// InDoubt reports whether Doubt has taken effect, and nothing was delivered since.
+func (c *Consumer) InDoubt() bool { return c.receipt.doubt }
+
 // settleReceipt runs when a push consumer has nothing more to deliver.
 func (c *Consumer) settleReceipt(t *Turn) {
 	r := &c.receipt

@@ -1,0 +1,187 @@
+package watches
+
+import (
+	"bytes"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
+)
+
+// The listing is larger than the first flow control window of 2 MiB.
+const listedKeys, keyBytes = 2000, 1500
+
+func longKey(i int) string { return fmt.Sprintf("k%04d.%s", i, strings.Repeat("x", keyBytes)) }
+
+// fillListed writes the keys, and soon overwrites or deletes some of them. It returns those that remain.
+func fillListed(t *testing.T, js jetstream.JetStream, bucket string) (live []string) {
+	var acks []jetstream.PubAckFuture
+	write := func(i int, header nats.Header) {
+		acks = append(acks, must(js.PublishMsgAsync(&nats.Msg{Subject: "$KV." + bucket + "." + longKey(i), Header: header, Data: []byte("v")})))
+	}
+	for i := range listedKeys {
+		write(i, nil)
+		if i%10 == 3 {
+			write(i, nats.Header{"KV-Operation": {"DEL"}})
+			continue
+		}
+		if live = append(live, longKey(i)); i%10 == 6 {
+			write(i, nil)
+		}
+	}
+	for _, ack := range acks {
+		select {
+		case <-ack.Ok():
+		case err := <-ack.Err():
+			t.Fatal(err)
+		}
+	}
+	return live
+}
+
+// A lister starts to list a bucket's keys, and returns a function that waits for them. how is "keys" or "watch".
+type lister func(t *testing.T, url, bucket, how string) func() []string
+
+func listWithGo(t *testing.T, url, bucket, how string) func() []string {
+	nc := must(nats.Connect(url, nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond), nats.Timeout(wait.Timeout)))
+	t.Cleanup(nc.Close)
+	kv := must(must(jetstream.New(nc, jetstream.WithDefaultTimeout(wait.Timeout))).KeyValue(t.Context(), bucket))
+	options := []jetstream.WatchOpt{jetstream.IgnoreDeletes()}
+	if how == "keys" { // ListKeys does the same.
+		options = append(options, jetstream.MetaOnly())
+	}
+	w, result := must(kv.WatchAll(t.Context(), options...)), make(chan []string, 1)
+	go func() {
+		var keys []string
+		for e := <-w.Updates(); e != nil; e = <-w.Updates() {
+			keys = append(keys, e.Key())
+		}
+		_ = w.Stop() // The test may have closed the connection.
+		result <- keys
+	}()
+	return func() []string {
+		select {
+		case keys := <-result:
+			return keys
+		case <-time.After(wait.Timeout):
+			return nil
+		}
+	}
+}
+
+func listWith(program, script string) lister {
+	return func(t *testing.T, url, bucket, how string) func() []string {
+		var out bytes.Buffer
+		cmd := exec.Command(program, script, url, bucket, how)
+		cmd.Stdout = &out
+		p := process.Background(t, cmd)
+		return func() []string {
+			p.AwaitExit(t, 0)
+			return strings.Fields(strings.TrimSuffix(out.String(), "done\n"))
+		}
+	}
+}
+
+// listers returns the clients that are installed. CI has them all.
+func listers(t *testing.T) map[string]lister {
+	all := map[string]lister{"Go": listWithGo}
+	if _, err := os.Stat("../../compat/js/node_modules"); err == nil || os.Getenv("CI") != "" {
+		all["JavaScript"] = listWith("node", "../../compat/js/listing.js")
+	} else {
+		t.Run("JavaScript", func(t *testing.T) { t.Skip("its packages are missing; run: make deps") })
+	}
+	t.Run("Python", func(t *testing.T) { all["Python"] = listWith(process.Python(t), "testdata/listing.py") })
+	return all
+}
+
+// awaitSaved waits until a server has saved that many watchers for its restart.
+func awaitSaved(t *testing.T, s *process.Server, n int) {
+	wait.True(t, "the saved watchers", func() (found bool) {
+		_ = filepath.WalkDir(s.Data(), func(path string, d fs.DirEntry, err error) error { // Files come and go.
+			if err == nil && d.Name() == "watchers" {
+				text, _ := os.ReadFile(path)
+				found = found || bytes.Count(text, []byte(`"deliver_subject"`)) >= n
+			}
+			return nil
+		})
+		return found
+	})
+}
+
+func TestInterruptedListingIsComplete(t *testing.T) {
+	t.Parallel()
+	clients := listers(t)
+	for _, fault := range []struct {
+		name     string
+		servers  int
+		received int64 // of the deliveries that the server has sent
+		cause    func(*process.Server)
+	}{
+		{"takeover after a restart", 1, math.MaxInt64, func(s *process.Server) { check(s.Restart()) }},
+		{"resume after a reconnect", 1, 500, func(*process.Server) {}},
+		{"resume at another server", 3, 500, func(*process.Server) {}},
+		{"resume after a crash", 3, 500, (*process.Server).Kill},
+	} {
+		t.Run(fault.name, func(t *testing.T) {
+			var servers []*process.Server
+			if fault.servers == 1 {
+				servers = append(servers, process.New(t, must(process.BucketDefaults(t.TempDir()))))
+			} else {
+				servers = process.Start(t, process.Options{Profile: process.Anonymous}).Servers
+			}
+			first, last := servers[0], servers[len(servers)-1]
+			js := must(jetstream.New(last.Connect(t, nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond)), jetstream.WithDefaultTimeout(wait.Timeout)))
+			kv := must(js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b"}))
+			want := fillListed(t, js, "b")
+			var proxies []*proxy
+			results := map[string]func() []string{}
+			for name, list := range clients {
+				for _, how := range []string{"keys", "watch"} {
+					p := newProxy(t, first.Addr, fault.received)
+					proxies, results[name+" "+how] = append(proxies, p), list(t, "nats://"+p.Addr().String(), "b", how)
+				}
+			}
+			for _, p := range proxies {
+				wait.True(t, "a listing to stall", func() bool { return p.delivered.Load() >= 2<<20/(keyBytes+200) })
+			}
+			awaitSaved(t, first, len(proxies))
+			// The Go client counts its values, so it must still get this key in its place. The others end when nothing is
+			// pending, and then have it twice.
+			changed := longKey(listedKeys - 2)
+			must(kv.Put(t.Context(), changed, nil))
+			fault.cause(first)
+			for _, p := range proxies {
+				p.release(last.Addr)
+			}
+			for name, result := range results {
+				got := result()
+				if n := len(got); n == len(want)+1 && got[n-1] == changed {
+					got = got[:n-1]
+				}
+				if !slices.Equal(got, want) {
+					t.Errorf("%s: %d entries for %d keys, want %d", name, len(got), len(slices.Compact(slices.Sorted(slices.Values(got)))), len(want))
+				}
+			}
+
+			// The same process has listed the bucket, and still gets every change since a revision.
+			w := must(kv.WatchAll(t.Context(), jetstream.MetaOnly(), jetstream.ResumeFromRevision(2)))
+			for revision := uint64(2); revision < 100; revision++ {
+				if e := <-w.Updates(); e == nil || e.Revision() != revision {
+					t.Fatalf("a watch without values received %v, want revision %d", e, revision)
+				}
+			}
+		})
+	}
+}
