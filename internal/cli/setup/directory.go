@@ -55,6 +55,7 @@ type state struct {
 	Pinned  bool              `json:"pinned,omitempty"`       // a host has been removed
 	Revoked []string          `json:"revoked_keys,omitempty"` // the pins of removed hosts
 	Run     string            `json:"run,omitempty"`          // the id of the last run; "" before version 0.7
+	Week    bool              `json:"retains_week,omitempty"` // new buckets retain a week; a day if it began before version 0.8
 }
 
 // directory collects changes to a cluster's directory until commit. File names are relative, with slashes.

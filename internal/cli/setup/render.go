@@ -27,11 +27,17 @@ func (g *generator) render(name string, h Host) []byte {
 	for _, variable := range slices.Sorted(maps.Keys(g.BackupEnv)) {
 		env += fmt.Sprintf("\n%s='%s'", variable, g.BackupEnv[variable])
 	}
+	retain, retainInWords := "24h", "a day"
+	if g.state.Week {
+		retain, retainInWords = "7d", "a week"
+	}
 	return []byte(strings.NewReplacer(
 		"{{cluster}}", g.Name,
 		"{{server}}", h.Name,
 		"{{host}}", h.Address,
 		"{{data_dir}}", g.DataDir,
+		"{{retain}}", retain,
+		"{{retain_in_words}}", retainInWords,
 		"{{listen}}", h.Listen(g.Port),
 		"{{advertise}}", h.At(g.Port),
 		"{{monitor_listen}}", h.Listen(g.MonitorPort()),

@@ -50,6 +50,9 @@ func plan(dir string, o Options, renew bool, now time.Time) (*generator, error) 
 	}
 	g := &generator{directory: d, passwords: make(map[string]string)}
 	g.Cluster, g.First = d.state.Cluster, len(d.state.Hosts) == 0
+	if g.First {
+		g.state.Week = true
+	}
 	g.BackupEnv = maps.Clone(g.BackupEnv) // The state keeps the previous variables until the plan is complete.
 	before := slices.Clone(g.Hosts)
 	if g.Added, err = g.apply(filepath.Base(d.root), o); err != nil {
