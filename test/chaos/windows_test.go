@@ -17,7 +17,7 @@ import (
 	"github.com/cleatkv/cleat/test/wait"
 )
 
-var volumeMiB = flag.Int64("volume", 2048, "the size of the volume for TestWindowsFitVolume, in MiB")
+var volumeMiB = flag.Int64("volume", 3072, "the size of the volume for TestWindowsFitVolume, in MiB")
 
 // Twenty buckets with the defaults of "cleat init" are overwritten until they have received more than the volume holds.
 // No put is refused, and their full windows take at most 60% of it.

@@ -85,10 +85,10 @@ type absentee struct {
 
 // leave starts the readers. "gone.a" is deleted before that, and "gone.later" afterwards.
 func (u user) leave() absentee {
-	u.Put(u, "gone.later", "1")
-	away := absentee{all: u.httpWatch(">", ""), once: u.httpWatch("once.>", ""), revision: u.Put(u, "mark", "left")}
-	away.tool = process.Background(u, u.a.Cleat(process.App, "kv", "watch", u.AgedBucket.Name))
-	away.tool.AwaitLog(u, ": left")
+	u.Put(u.T, "gone.later", "1")
+	away := absentee{all: u.httpWatch(">", ""), once: u.httpWatch("once.>", ""), revision: u.Put(u.T, "mark", "left")}
+	away.tool = process.Background(u.T, u.a.Cleat(process.App, "kv", "watch", u.AgedBucket.Name))
+	away.tool.AwaitLog(u.T, ": left")
 	check(away.tool.Signal(syscall.SIGSTOP))
 	return away
 }
@@ -136,9 +136,9 @@ func (u user) comeBack(away absentee) {
 		u.Errorf("an HTTP watch whose keys have not changed gets %+v", e)
 	}
 	check(away.tool.Signal(syscall.SIGCONT))
-	away.tool.AwaitLog(u, missedDeletes)
-	u.Put(u, "mark", "back")
-	away.tool.AwaitLog(u, ": back")
+	away.tool.AwaitLog(u.T, missedDeletes)
+	u.Put(u.T, "mark", "back")
+	away.tool.AwaitLog(u.T, ": back")
 	away.tool.Kill()
 }
 
@@ -147,7 +147,7 @@ func (u user) returnToStrict(away absentee) {
 		u.Errorf("an HTTP watch that has missed a delete gets %+v", e)
 	}
 	check(away.tool.Signal(syscall.SIGCONT))
-	away.tool.AwaitLog(u, "cannot resume")
+	away.tool.AwaitLog(u.T, "cannot resume")
 	if e := u.httpWatch(">", u.httpWatch(">", "").lastID()); e.status != http.StatusOK || e.reset {
 		u.Errorf("an HTTP watch that began after the deletes gets %+v", e)
 	}
@@ -162,8 +162,8 @@ func (u user) watches() {
 			u.Errorf("a resume at %s gets %+v", id, e)
 		}
 	}
-	tool := process.Background(u, u.a.Cleat(process.App, "kv", "watch", u.AgedBucket.Name, "*.a"))
-	tool.AwaitLog(u, "over.a")
+	tool := process.Background(u.T, u.a.Cleat(process.App, "kv", "watch", u.AgedBucket.Name, "*.a"))
+	tool.AwaitLog(u.T, "over.a")
 	view := must(must(cleatkv.Open(ctx, u.a.JS, u.AgedBucket.Name)).View(ctx, ">"))
 	defer view.Close()
 	got, w := map[string]string{}, must(u.KV.WatchAll(ctx, jetstream.IgnoreDeletes()))
@@ -174,10 +174,10 @@ func (u user) watches() {
 		u.Errorf("a watch starts with the keys %v", slices.Sorted(maps.Keys(got)))
 	}
 
-	u.a.Restart(u)
+	u.a.Restart(u.T)
 	saved := u.Changes[len(u.Changes)-1].Revision
-	want := []uint64{u.Put(u, "once.a", "2"), u.Put(u, "once.a", "3"), u.Delete(u, "once.b"), u.Put(u, "new.a", "end")}
-	if tool.AwaitLog(u, ": end"); strings.Contains(tool.Log(), missedDeletes) || strings.Count(tool.Log(), "once.a") != 3 {
+	want := []uint64{u.Put(u.T, "once.a", "2"), u.Put(u.T, "once.a", "3"), u.Delete(u.T, "once.b"), u.Put(u.T, "new.a", "end")}
+	if tool.AwaitLog(u.T, ": end"); strings.Contains(tool.Log(), missedDeletes) || strings.Count(tool.Log(), "once.a") != 3 {
 		u.Errorf("kv watch has printed:\n%s", tool.Log())
 	}
 	w = must(u.KV.WatchAll(ctx, jetstream.ResumeFromRevision(saved+1)))
@@ -188,7 +188,7 @@ func (u user) watches() {
 	if check(w.Stop()); !slices.Equal(resumed, want) {
 		u.Errorf("a resumed watch receives %v, want %v", resumed, want)
 	}
-	wait.True(u, "the view", func() bool {
+	wait.True(u.T, "the view", func() bool {
 		clear(got)
 		for e := range view.Snapshot().All() {
 			got[e.Key] = string(e.Value)
@@ -208,7 +208,7 @@ func (u user) keys() {
 	u.run("cleat kv del BUCKET 'gone.>' --force", "Deleted 2 keys")
 	u.run(`cleat kv edit BUCKET --marker-ttl 1s --keep-ttl; cleat kv create BUCKET w1 idle --ttl 1h; cleat kv touch BUCKET w1
 		cleat kv put BUCKET w1 busy --ttl 1s`, "")
-	wait.True(u, "the key to expire", func() bool {
+	wait.True(u.T, "the key to expire", func() bool {
 		_, err := u.KV.Get(u.Context(), "w1")
 		return errors.Is(err, jetstream.ErrKeyNotFound)
 	})

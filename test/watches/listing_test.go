@@ -3,11 +3,10 @@ package watches
 import (
 	"bytes"
 	"fmt"
-	"io/fs"
+	"io"
 	"math"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -51,10 +50,11 @@ func fillListed(t *testing.T, js jetstream.JetStream, bucket string) (live []str
 	return live
 }
 
-// A lister starts to list a bucket's keys, and returns a function that waits for them. how is "keys" or "watch".
-type lister func(t *testing.T, url, bucket, how string) func() []string
+// A lister connects, and lists a bucket's keys when begin ends. It returns a function that waits for them. how is "keys" or
+// "watch".
+type lister func(t *testing.T, url, bucket, how string, begin *os.File) func() []string
 
-func listWithGo(t *testing.T, url, bucket, how string) func() []string {
+func listWithGo(t *testing.T, url, bucket, how string, begin *os.File) func() []string {
 	nc := must(nats.Connect(url, nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond), nats.Timeout(wait.Timeout)))
 	t.Cleanup(nc.Close)
 	kv := must(must(jetstream.New(nc, jetstream.WithDefaultTimeout(wait.Timeout))).KeyValue(t.Context(), bucket))
@@ -62,8 +62,14 @@ func listWithGo(t *testing.T, url, bucket, how string) func() []string {
 	if how == "keys" { // ListKeys does the same.
 		options = append(options, jetstream.MetaOnly())
 	}
-	w, result := must(kv.WatchAll(t.Context(), options...)), make(chan []string, 1)
+	result := make(chan []string, 1)
 	go func() {
+		_, _ = io.Copy(io.Discard, begin) // It has no data.
+		w, err := kv.WatchAll(t.Context(), options...)
+		if err != nil {
+			result <- []string{err.Error()}
+			return
+		}
 		var keys []string
 		for e := <-w.Updates(); e != nil; e = <-w.Updates() {
 			keys = append(keys, e.Key())
@@ -82,10 +88,10 @@ func listWithGo(t *testing.T, url, bucket, how string) func() []string {
 }
 
 func listWith(program, script string) lister {
-	return func(t *testing.T, url, bucket, how string) func() []string {
+	return func(t *testing.T, url, bucket, how string, begin *os.File) func() []string {
 		var out bytes.Buffer
 		cmd := exec.Command(program, script, url, bucket, how)
-		cmd.Stdout = &out
+		cmd.Stdin, cmd.Stdout = begin, &out
 		p := process.Background(t, cmd)
 		return func() []string {
 			p.AwaitExit(t, 0)
@@ -104,20 +110,6 @@ func listers(t *testing.T) map[string]lister {
 	}
 	t.Run("Python", func(t *testing.T) { all["Python"] = listWith(process.Python(t), "testdata/listing.py") })
 	return all
-}
-
-// awaitSaved waits until a server has saved that many watchers for its restart.
-func awaitSaved(t *testing.T, s *process.Server, n int) {
-	wait.True(t, "the saved watchers", func() (found bool) {
-		_ = filepath.WalkDir(s.Data(), func(path string, d fs.DirEntry, err error) error { // Files come and go.
-			if err == nil && d.Name() == "watchers" {
-				text, _ := os.ReadFile(path)
-				found = found || bytes.Count(text, []byte(`"deliver_subject"`)) >= n
-			}
-			return nil
-		})
-		return found
-	})
 }
 
 func TestInterruptedListingIsComplete(t *testing.T) {
@@ -145,22 +137,32 @@ func TestInterruptedListingIsComplete(t *testing.T) {
 			js := must(jetstream.New(last.Connect(t, nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond)), jetstream.WithDefaultTimeout(wait.Timeout)))
 			kv := must(js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b"}))
 			want := fillListed(t, js, "b")
+			begin, start, err := os.Pipe()
+			check(err)
+			defer begin.Close()
+			defer start.Close()
 			var proxies []*proxy
 			results := map[string]func() []string{}
 			for name, list := range clients {
 				for _, how := range []string{"keys", "watch"} {
 					p := newProxy(t, first.Addr, fault.received)
-					proxies, results[name+" "+how] = append(proxies, p), list(t, "nats://"+p.Addr().String(), "b", how)
+					proxies, results[name+" "+how] = append(proxies, p), list(t, "nats://"+p.Addr().String(), "b", how, begin)
 				}
 			}
+			for _, p := range proxies { // A client that had to wait for the others would miss its heartbeats.
+				wait.True(t, "a client to connect", p.connected)
+			}
+			check(start.Close())
 			for _, p := range proxies {
 				wait.True(t, "a listing to stall", func() bool { return p.delivered.Load() >= 2<<20/(keyBytes+200) })
 			}
-			awaitSaved(t, first, len(proxies))
 			// The Go client counts its values, so it must still get this key in its place. The others end when nothing is
 			// pending, and then have it twice.
 			changed := longKey(listedKeys - 2)
 			must(kv.Put(t.Context(), changed, nil))
+			for _, p := range proxies {
+				p.release("")
+			}
 			fault.cause(first)
 			for _, p := range proxies {
 				p.release(last.Addr)
@@ -179,7 +181,7 @@ func TestInterruptedListingIsComplete(t *testing.T) {
 			w := must(kv.WatchAll(t.Context(), jetstream.MetaOnly(), jetstream.ResumeFromRevision(2)))
 			for revision := uint64(2); revision < 100; revision++ {
 				if e := <-w.Updates(); e == nil || e.Revision() != revision {
-					t.Fatalf("a watch without values received %v, want revision %d", e, revision)
+					t.Fatalf("a watch without values lacks revision %d", revision)
 				}
 			}
 		})

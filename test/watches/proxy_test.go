@@ -38,6 +38,12 @@ func newProxy(t *testing.T, target string, limit int64) *proxy {
 	return p
 }
 
+func (p *proxy) connected() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.conns) > 0
+}
+
 // release cuts the connections, and passes new ones to target unchanged. An empty target refuses them.
 func (p *proxy) release(target string) {
 	p.mu.Lock()

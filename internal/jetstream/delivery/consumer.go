@@ -148,7 +148,7 @@ func (c *Consumer) run(w *worker) (again bool) {
 	if result.askFlow {
 		c.listenForFlow()
 	}
-	if c.shareView(result.interrupted); result.viewSent {
+	if c.set.shareView(result.interrupted); result.viewSent {
 		c.set.svc.failover.updated(c) // A takeover need not plan the view any more.
 	}
 	if t.Gap != (consumer.Gap{}) {
@@ -324,15 +324,18 @@ func (c *Consumer) onFlow(m *broker.Msg) {
 	}
 	processed, _ := strconv.ParseUint(string(header.Get(m.Header, "Nats-Last-Stream")), 10, 64)
 	wake := false
+	var settled *openView
 	c.locked(func() {
 		confirmed := c.machine.Receipt().Confirmed
 		wake = c.machine.FlowReply(m.Subject, processed, c.set.sched.clock.now())
-		if c.progress.interrupted && c.machine.Receipt().Confirmed != confirmed {
-			c.progress.interrupted = false
-			c.settleProgress()
+		if c.machine.Receipt().Confirmed != confirmed {
+			settled = c.confirmView()
 		}
 		c.collect()
 	})
+	if settled != nil {
+		c.set.tellPeers(watcherUpdate{Confirmed: settled})
+	}
 	c.propose()
 	if wake {
 		c.wake()

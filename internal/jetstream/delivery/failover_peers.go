@@ -22,7 +22,9 @@ type watcherUpdate struct {
 	Orphans []watcherState `json:"Orphans,omitempty"` // their server is lost; the receiver is to recreate them
 	Sync    bool           `json:"Ask,omitempty"`     // requests all of the receiver's watchers; names no stream
 
-	Interrupted *openView `json:"Interrupted,omitempty"` // its client may resume inside it; releases before 0.8 ignore this
+	// Releases before 0.8 ignore these.
+	Interrupted *openView `json:"Interrupted,omitempty"` // its client may resume inside it, or has done so
+	Confirmed   *openView `json:"Confirmed,omitempty"`   // its client has missed nothing
 }
 
 // sendUpdates tells the peers about new and ended watchers. A peer that has just connected is sent all watchers.
@@ -143,6 +145,9 @@ func (f *failover) apply(from uint64, u *watcherUpdate) {
 	key := func(name string) watcherKey { return watcherKey{u.Account, u.Stream, name} }
 	if u.Interrupted != nil {
 		f.svc.openViews.add(u.Account, u.Interrupted)
+	}
+	if u.Confirmed != nil {
+		f.svc.openViews.remove(u.Account, u.Confirmed)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()

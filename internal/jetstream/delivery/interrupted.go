@@ -35,6 +35,9 @@ type openView struct {
 	View    api.View `json:"view"`
 	Created int64    `json:"created"` // the stream's creation time
 
+	// Continued marks a view whose client has resumed. The entry stays, because its old consumer may still report it.
+	Continued bool `json:"continued,omitempty"`
+
 	since time.Time
 }
 
@@ -88,6 +91,9 @@ func (o *openViews) add(account string, v *openView) {
 			o.drop(k, openView.expired)
 		}
 	}
+	if slices.ContainsFunc(o.all[key], func(old openView) bool { return old.Continued && v.same(old) }) {
+		return
+	}
 	if o.drop(key, v.same); o.counts[account] < interruptedMax {
 		o.all[key] = append(o.all[key], entry)
 		o.counts[account]++
@@ -97,7 +103,7 @@ func (o *openViews) add(account string, v *openView) {
 func (o *openViews) remove(account string, v *openView) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.drop(openViewKey{account, v.Watch}, v.same)
+	o.drop(openViewKey{account, v.Watch}, func(old openView) bool { return v.same(old) && !old.Continued })
 }
 
 // list returns the views of a watch.
@@ -142,18 +148,20 @@ func (s *Set) resumedView(r storage.Reader, cfg *api.ConsumerConfig) api.View {
 			best = &after
 		}
 		// Clients unsubscribe before they resume.
-		if (*best == nil || v.View.Revision > (*best).View.Revision) && !v.expired() && v.Created == source.Created().UnixNano() &&
-			len(s.account.ClientsAt(v.Address)) == 0 {
+		if (*best == nil || v.View.Revision > (*best).View.Revision) && !v.Continued && !v.expired() &&
+			v.Created == source.Created().UnixNano() && len(s.account.ClientsAt(v.Address)) == 0 {
 			*best = &v
 		}
 	}
 	// If both fit, the last revision decides: a view has none that was overwritten before it.
 	if next, _, _ := r.NextSeq(nil, seen); inside != nil && (after == nil || seen == 0 || next == seen) {
-		s.svc.openViews.remove(s.group.Account(), inside)
+		inside.Continued = true
+		s.shareView(inside)
 		return inside.View
 	}
 	if after != nil {
-		s.svc.openViews.remove(s.group.Account(), after)
+		after.Continued = true
+		s.shareView(after)
 	}
 	return api.View{}
 }
@@ -192,15 +200,29 @@ func (c *Consumer) settleProgress() {
 	}
 }
 
-// shareView makes every server expect a resume inside a view. It does not queue behind other announcements, because the
-// client reacts to the watcher's next delivery. v may be nil.
-func (c *Consumer) shareView(v *openView) {
-	if v == nil {
-		return
+// confirmView handles a flow control reply after an interruption. It returns the view if the other servers must forget
+// it. c.mu is held.
+func (c *Consumer) confirmView() *openView {
+	if !c.progress.interrupted {
+		return nil
 	}
-	c.set.svc.openViews.add(c.set.group.Account(), v)
-	if f := c.set.svc.failover; f != nil {
-		f.sendFor(c.set.group, watcherUpdate{Interrupted: v}, f.serversOf(audienceOf(c)))
+	c.progress.interrupted = false
+	c.settleProgress()
+	return c.progress.open
+}
+
+// shareView records a view on every server. v may be nil.
+func (s *Set) shareView(v *openView) {
+	if v != nil {
+		s.svc.openViews.add(s.group.Account(), v)
+		s.tellPeers(watcherUpdate{Interrupted: v})
+	}
+}
+
+// tellPeers does not queue behind other announcements, because the client reacts to its watcher's next delivery.
+func (s *Set) tellPeers(u watcherUpdate) {
+	if f := s.svc.failover; f != nil {
+		f.sendFor(s.group, u, f.serversOf(audience{s.group, true}))
 	}
 }
 
@@ -213,7 +235,7 @@ func (c *Consumer) endView(expired bool) {
 			open = c.progress.open
 		}
 	})
-	c.shareView(open)
+	c.set.shareView(open)
 }
 
 // doubt passes on doubtDeliveries, and reports whether the client may lack a delivery. c.mu is held.

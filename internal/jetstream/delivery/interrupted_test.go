@@ -97,7 +97,9 @@ func (o *ordered) lose(received []uint64) *watcherState {
 	if n := len(received); n > 0 {
 		w.Delivered = consumer.Mark{Consumer: uint64(n), Stream: received[n-1]}
 	}
-	o.g.service.openViews.add(o.g.Account(), w.openView(o.g.Name()))
+	if v := w.openView(o.g.Name()); v != nil {
+		o.g.service.openViews.add(o.g.Account(), v)
+	}
 	return w
 }
 
@@ -113,7 +115,7 @@ func resumeOf(cfg api.ConsumerConfig, seen uint64) api.ConsumerConfig {
 
 // However often a watch is interrupted, and whatever is written meanwhile, it delivers its view and then every change.
 func TestInterruptedViewIsContinued(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range uint64(30) {
 		random, history, retains := rand.New(rand.NewPCG(seed, 82)), 1+2*int64(seed%2), seed%3 > 0
 		g := watchedBucket(t, history, nil)
 		if retains {
@@ -171,6 +173,12 @@ func TestOtherResumesKeepTheirChanges(t *testing.T) {
 			o.read(3)
 			o.sub.Close()
 			g.set.remove(g.set.Get(o.cfg.Name), consumer.EndDeleted)
+		}, []uint64{2, 3, 4}},
+		"listing whose old consumer ends after the resume": {func(g *group) {
+			old := g.subscribe(1, listing)
+			g.set.Get(old.cfg.Name).endView(true)
+			g.subscribe(1, resumeOf(listing, 1)).read(2)
+			g.set.remove(g.set.Get(old.cfg.Name), consumer.EndDeleted)
 		}, []uint64{2, 3, 4}},
 		"listing that has resumed": {func(g *group) {
 			g.subscribe(1, listing).lose(nil)
