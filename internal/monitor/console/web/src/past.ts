@@ -11,6 +11,13 @@ export interface Moment {
   revision?: number;
   time?: string;
   ago?: number;
+  before?: number; // the state just before this revision, or before its whole transaction
+}
+
+/** Revisions is an inclusive range. */
+export interface Revisions {
+  from: number;
+  to: number;
 }
 
 /** PastEntry is the newest entry that a key had at a moment. */
@@ -44,21 +51,24 @@ export interface State {
 }
 
 interface Page {
-  error?: { description: string };
+  error?: { err_code: number; description: string };
   revision: number;
   time?: string;
   next?: string;
   transaction?: Transaction;
   remaining?: { from: number; to?: number };
+  missing?: Revisions[]; // absent before 0.8
   oldest_revision?: number;
   oldest_time?: string;
   entries: {
     key: string; revision: number; created: string; value?: string; deleted?: boolean; leased?: boolean; erased?: boolean; expired?: boolean; ttl?: number;
-    purge?: boolean; writer?: Writer; message?: string; written_ttl?: string; transaction?: { from: number; to?: number };
+    purge?: boolean; expiry?: boolean; writer?: Writer; message?: string; written_ttl?: string; transaction?: { from: number; to?: number };
   }[];
 }
 
 const bytesMax = 256 << 20; // of the values that one read holds in memory
+
+const unknownField = 10025; // the error of a server that does not know a field of the request
 
 const readSubject = (b: Bucket, pattern: string) => `$JS.API.CLEAT.AT.${b.stream}.${b.prefix}${pattern}`;
 
@@ -95,6 +105,7 @@ export async function readAt(b: Bucket, pattern: string, at: Moment): Promise<St
   let transaction: Transaction | undefined;
   for (let after = "", bytes = 0; ; ) {
     const p = (await now().nc.request(subject, JSON.stringify({ ...at, after }), { timeout: 20_000 })).json<Page>();
+    if (at.before && p.error?.err_code === unknownField) throw new Error("A server needs an upgrade for this. Use cleat kv rollback --before.");
     if (p.error) throw new Error(`Cannot read ${b.name} at that moment: ${p.error.description}.`);
     at = p.time ? { revision: p.revision, time: p.time } : { revision: p.revision };
     transaction ??= p.transaction;
@@ -103,17 +114,19 @@ export async function readAt(b: Bucket, pattern: string, at: Moment): Promise<St
       bytes += entries.at(-1)!.size;
     }
     if (!p.next || entries.length > changesMax || bytes > bytesMax) {
-      return { at, entries, transaction, truncated: !!p.next, oldest: { revision: p.oldest_revision ?? 0, time: new Date(p.oldest_time ?? 0) } };
+      return { at, entries, transaction, truncated: !!p.next, oldest: oldestOf(p) };
     }
     after = p.next;
   }
 }
 
+const oldestOf = (p: Page) => ({ revision: p.oldest_revision ?? 0, time: new Date(p.oldest_time ?? 0) });
+
 function entryOf(e: Page["entries"][number]): PastEntry {
   const value = Uint8Array.from(atob(e.value ?? ""), (c) => c.charCodeAt(0));
   return {
     key: e.key, revision: e.revision, operation: e.purge ? "PURGE" : e.deleted ? "DEL" : "PUT", created: new Date(e.created), size: value.length, value,
-    ttl: e.written_ttl ?? "", writer: e.writer ? describeWriter(e.writer) : "", message: e.message ?? "", expiry: false, lease: "", session: "", claim: "",
+    ttl: e.written_ttl ?? "", writer: e.writer ? describeWriter(e.writer) : "", message: e.message ?? "", expiry: !!e.expiry, lease: "", session: "", claim: "",
     erased: !!e.erased, expired: !!e.expired, leased: !!e.leased, remaining: e.ttl ?? 0,
     transaction: e.transaction && e.transaction.from !== e.transaction.to ? e.transaction.from : 0,
   };
@@ -153,7 +166,7 @@ async function retainedHistory(b: Bucket, key: string): Promise<Entry[]> {
 }
 
 /** windowOf returns the current revision and the start of the window. It asks for a key that the pattern matches. */
-export function windowOf(b: Bucket, pattern: string): Promise<State> {
+function windowOf(b: Bucket, pattern: string): Promise<State> {
   return readAt(b, pattern.replace(/[*>]/g, "_"), {});
 }
 
@@ -162,21 +175,29 @@ export function hasLargeValues({ info: { state } }: Bucket): boolean {
   return state.bytes > state.messages * 16_384;
 }
 
-/** changesBetween returns the newest changes above one revision and up to another, newest first: limit of them, or all if there are fewer. */
-export async function changesBetween(b: Bucket, pattern: string, above: number, upTo: number, limit: number): Promise<Entry[]> {
-  let found: Entry[] = [];
-  // A watch only moves forward, so this reads growing ranges until the pattern has matched enough.
-  for (let span = limit; upTo > above && found.length < limit; span *= 4) {
-    const from = Math.max(above, upTo - span) + 1;
-    const range: Entry[] = [];
-    await read(b, { patterns: [pattern], from, headersOnly: hasLargeValues(b) }, (e) => {
-      if (e.revision <= upTo && range.push(e) > limit) range.shift();
-      return e.revision < upTo;
-    });
-    found = found.concat(range.reverse());
-    upTo = from - 1;
+/** Changes is a part of a bucket's log. */
+export interface Changes {
+  entries: PastEntry[]; // newest first
+  missing: Revisions[]; // where the server says that changes may be missing
+  rest: number; // the newest revision that remains to be listed, or 0
+  revision: number; // of the bucket
+  oldest: State["oldest"];
+}
+
+/** changesUpTo returns the newest changes up to a revision, or up to the present if that is 0: limit of them, or all if there are fewer. */
+export async function changesUpTo(b: Bucket, pattern: string, upTo: number, limit: number): Promise<Changes> {
+  const [entries, missing]: [PastEntry[], Revisions[]] = [[], []];
+  for (let revision = 0, to = upTo; ; ) {
+    const body = JSON.stringify({ changes: { from: 1, to }, last: limit - entries.length, no_values: hasLargeValues(b) });
+    const p = (await now().nc.request(readSubject(b, pattern), body, { timeout: 20_000 })).json<Page>();
+    if (!p.remaining) throw new Error(`Cannot list the changes: ${p.error?.description ?? "a server needs an upgrade"}.`);
+    const oldest = oldestOf(p);
+    entries.push(...p.entries.map(entryOf));
+    missing.push(...(p.missing ?? [{ from: 1, to: oldest.revision - 1 }]));
+    revision ||= p.revision;
+    to = p.remaining.to ?? 0;
+    if (to === 0 || entries.length >= limit) return { entries, missing, rest: to, revision, oldest };
   }
-  return found.slice(0, limit);
 }
 
 /** Rollback is the plan that returns keys to an earlier state. It follows the rules of cleat kv rollback. */

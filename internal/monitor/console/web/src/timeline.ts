@@ -1,19 +1,24 @@
-// The changes of a bucket's retention window, newest first: older ones on request, and new ones as they happen.
+// The changes that a bucket and its retention window have, newest first: older ones on request, and new ones as they happen.
 import { signal } from "@preact/signals";
-import { changesBetween, hasLargeValues, type State, windowOf } from "./past";
+import { changesUpTo, hasLargeValues, type Revisions, type State } from "./past";
 import { type Bucket, type Entry, Watch } from "./store";
 
 const pageSize = 200;
 const liveMax = 5_000; // new changes after which the feed pauses, because nobody can read along
 
+/** Change is an entry of the log. Only one that was read from the window can be erased. */
+export type Change = Entry & { erased?: boolean };
+
 export class Feed {
-  readonly changes = signal<Entry[] | null>(null);
+  readonly changes = signal<Change[] | null>(null);
   readonly oldest = signal<State["oldest"] | null>(null);
   readonly more = signal(false); // there may be older changes
   readonly busy = signal(false);
   readonly paused = signal(false);
   readonly error = signal<unknown>(null);
 
+  private missing: Revisions[] = [];
+  private rest = 0; // see Changes
   private watch: Watch | null = null;
   private timer = 0;
   private generation = 0; // counts closes, so that late answers are dropped
@@ -25,11 +30,19 @@ export class Feed {
     this.close();
     this.changes.value = null;
     this.paused.value = false;
+    [this.missing, this.rest] = [[], 0];
     await this.load((last) => this.follow(last));
   }
 
   loadOlder(): Promise<void> {
     return this.load(async () => {});
+  }
+
+  /** gapAfter returns the revisions that may be missing between a listed revision, or 0, and the next listed one. */
+  gapAfter(revision: number, next = Infinity): Revisions | null {
+    const inside = this.missing.filter((r) => Math.max(r.from, revision + 1) <= Math.min(r.to, next - 1));
+    if (inside.length === 0) return null;
+    return { from: Math.max(revision + 1, Math.min(...inside.map((r) => r.from))), to: Math.min(next - 1, Math.max(...inside.map((r) => r.to))) };
   }
 
   close(): void {
@@ -43,14 +56,13 @@ export class Feed {
     this.busy.value = true;
     this.error.value = null;
     try {
-      const { at, oldest } = await windowOf(this.b, this.pattern);
-      const below = this.changes.value?.at(-1)?.revision ?? at.revision! + 1;
-      const page = await changesBetween(this.b, this.pattern, oldest.revision, below - 1, pageSize);
+      const page = await changesUpTo(this.b, this.pattern, this.rest, pageSize);
       if (generation !== this.generation) return;
-      this.oldest.value = oldest;
-      this.more.value = page.length === pageSize;
-      this.changes.value = (this.changes.value ?? []).concat(page);
-      await then(at.revision!);
+      [this.missing, this.rest] = [this.missing.concat(page.missing), page.rest];
+      this.oldest.value = page.oldest;
+      this.more.value = page.rest > 0;
+      this.changes.value = (this.changes.value ?? []).concat(page.entries);
+      await then(page.revision);
     } catch (err) {
       if (generation === this.generation) this.error.value = err;
     }

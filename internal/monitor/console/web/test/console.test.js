@@ -597,7 +597,7 @@ step("the timeline names writers, shows any moment, and rolls back after a previ
   assert.match(await change(256).innerText(), /delete\s+db\.port/);
   await see(page, "200 changes loaded");
   await button(page, "Load older").click();
-  await see(page, /^257 changes$/); // The purged value is gone.
+  await see(page, /^258 changes$/); // The purged value is listed as erased.
 
   await change(255).click();
   await page.locator(".detail .removed", { hasText: "db1" }).waitFor();

@@ -71,7 +71,7 @@ export function Events({ bucket, pattern, onShow }: { bucket: Bucket; pattern: s
             {e.operation === "EDIT" && onShow && <button type="button" class="plain small" onClick={() => onShow(before(e.time))}>Show the moment before</button>}
           </small>
           {e.operation !== "EDIT" && !bucket.mirror && (
-            <small>Undo: <code>cleat kv rollback {bucket.name} '{keysOf(e).replaceAll("'", "'\\''")}' --to {before(e.time)} --from-backup TARGET</code></small>
+            <small>It may have been undone already. To undo it and all later changes: <code>cleat kv rollback {bucket.name} '{keysOf(e).replaceAll("'", "'\\''")}' --to {before(e.time)} --from-backup TARGET</code></small>
           )}
         </li>
       ))}

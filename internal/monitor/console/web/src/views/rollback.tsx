@@ -5,6 +5,7 @@ import { type Moment, planRollback } from "../past";
 import { batchesOf, commitInBatches } from "../txn";
 import { tell } from "../session";
 import type { Bucket } from "../store";
+import { Reason } from "../parts/reason";
 import { Dialog, Empty, Loading, Problem, useAction, useLoad } from "../parts/ui";
 import { ChangeList } from "./changes";
 
@@ -12,21 +13,24 @@ const skippedShownMax = 20;
 
 export function RollbackDialog(p: { bucket: Bucket; pattern: string; at: Moment; name: string; onClose: () => void }) {
   const [attempt, setAttempt] = useState(0);
+  const [reason, setReason] = useState(""); // It outlasts a failed attempt.
   return (
     <Dialog title={`Roll back ${p.pattern === ">" ? p.bucket.name : p.pattern} to ${p.name}`} wide onClose={p.onClose}>
-      <Preview key={attempt} {...p} onAgain={() => setAttempt(attempt + 1)} />
+      <Preview key={attempt} {...p} reason={reason} onReason={setReason} onAgain={() => setAttempt(attempt + 1)} />
     </Dialog>
   );
 }
 
-function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () => void; onAgain: () => void }) {
+function Preview(p: { bucket: Bucket; pattern: string; at: Moment; reason: string; onReason: (reason: string) => void; onClose: () => void; onAgain: () => void }) {
   const { value: plan, error } = useLoad(() => planRollback(p.bucket, p.pattern, p.at), []);
   const [done, setDone] = useState(0);
   const action = useAction();
+  const flag = p.at.before ? `--before ${p.at.before}` : `--to ${p.at.time ?? p.at.revision}`;
   if (!plan) {
     return (
       <>
         {error ? <Problem error={error} /> : <Loading text="Comparing with the present…" />}
+        {isOutside(error) && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={flag} />}
         <footer><button type="button" onClick={p.onClose}>Close</button></footer>
       </>
     );
@@ -36,7 +40,7 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () =
   const failed = Boolean(action.error);
   const run = () =>
     action.run(async () => {
-      await commitInBatches(p.bucket, plan.changes, setDone);
+      await commitInBatches(p.bucket, plan.changes, setDone, p.reason);
       tell(`Rolled back ${plural(changes.length, "key")}.`);
       p.onClose();
     });
@@ -52,10 +56,10 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () =
       )}
       {plan.shapeRisk && (
         <p class="problem">
-          {plan.shapeRisk} This command keeps nested files whole: <code>cleat kv rollback {p.bucket.name} '{p.pattern}' --to {p.at.time ?? p.at.revision}</code>
+          {plan.shapeRisk} This command keeps nested files whole: <Command name="rollback" bucket={p.bucket} pattern={p.pattern} flags={flag} />
         </p>
       )}
-      {skipped.some((s) => s.reason === "purged") && <BackupHint bucket={p.bucket} pattern={p.pattern} moment={String(p.at.time ?? p.at.revision)} />}
+      {skipped.some((s) => s.reason === "purged") && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={flag} />}
       {skipped.some((s) => s.reason === "expired") && p.bucket.info.config.max_age > 0 && (
         <p class="quiet">If the bucket's TTL is a mistake, change it in the bucket's settings first.</p>
       )}
@@ -65,6 +69,7 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () =
           It stops if a key changed after this preview.
         </p>
       )}
+      {changes.length > 0 && <Reason bucket={p.bucket} value={p.reason} onInput={p.onReason} />}
       <Problem error={action.error} />
       {failed && <p>{count(done)} of {plural(changes.length, "key")} confirmed as rolled back. A new preview shows the remaining changes.</p>}
       <footer>
@@ -79,8 +84,16 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () =
   );
 }
 
+/** isOutside reports whether a read failed because the bucket no longer has that state. */
+export const isOutside = (error: unknown) => String(error).includes("outside the retention window");
+
 /** BackupHint names the command that reaches a moment which the bucket no longer has. Backups have no keys of a mirror. */
-export function BackupHint(p: { bucket: Bucket; pattern: string; moment: string }) {
+export function BackupHint(p: { bucket: Bucket; pattern: string; flag: string }) {
   if (p.bucket.mirror) return null;
-  return <p class="quiet">A backup may have that state: <code>cleat kv rollback {p.bucket.name} '{p.pattern}' --to '{p.moment}' --from-backup TARGET</code></p>;
+  return <p class="quiet">A backup may have that state: <Command name="rollback" bucket={p.bucket} pattern={p.pattern} flags={`${p.flag} --from-backup TARGET`} /></p>;
+}
+
+/** Command shows a command line for the keys that match a pattern. */
+export function Command(p: { name: string; bucket: Bucket; pattern: string; flags: string }) {
+  return <code>cleat kv {p.name} {p.bucket.name} '{p.pattern}' {p.flags}</code>;
 }

@@ -1,10 +1,10 @@
 // A bucket's changes on one side, and the bucket as it was at a moment on the other.
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { count, exact, plural, size } from "../format";
-import { checkPattern, hasLargeValues, parseMoment, type PastEntry, readAt, retentionOf, splitBy, type State } from "../past";
+import { checkPattern, hasLargeValues, type Moment, parseMoment, type PastEntry, readAt, retentionOf, type Revisions, splitBy, type State } from "../past";
 import { go, href } from "../route";
 import { type Bucket, type Entry, mayWrite, openBucket } from "../store";
-import { Feed, stepOf } from "../timeline";
+import { type Change, Feed, stepOf } from "../timeline";
 import { glance } from "../text";
 import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
@@ -12,7 +12,7 @@ import { Retained } from "../parts/retained";
 import { Difference, Value } from "../parts/text";
 import { Empty, Loading, Problem, Since, Submit, useKeys, useLoad } from "../parts/ui";
 import { Events } from "./events";
-import { BackupHint, RollbackDialog } from "./rollback";
+import { BackupHint, Command, isOutside, RollbackDialog } from "./rollback";
 
 export function TimelineView({ name, at }: { name: string; at: string | null }) {
   const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
@@ -70,6 +70,10 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
     show(end);
   };
   const selected = changes?.findIndex((e) => e.revision === (chosen.at === at ? chosen.revision : Number(at))) ?? -1;
+  const hasGaps = !!changes && !!feed.gapAfter(0);
+  const newestGap = changes && feed.gapAfter(changes[0]?.revision ?? 0);
+  const gapAfter = (i: number) => (changes?.[i] ? feed.gapAfter(changes[i].revision, changes[i - 1]?.revision) : null);
+  const gapBefore = (i: number) => (changes?.[i + 1] ? gapAfter(i + 1) : feed.more.value ? null : feed.gapAfter(0, changes?.[i]?.revision));
   return (
     <main class={"bucket timeline" + (at === null ? "" : " beside")}>
       <section class="keys">
@@ -94,12 +98,17 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
         </form>
         <Problem error={invalid ?? feed.error.value} />
         <Events bucket={bucket} pattern={pattern} onShow={show} />
+        {newestGap && <p class="gap">{gapText(newestGap, pattern)}</p>}
         {!changes ? (
           !feed.error.value && <Loading text="Loading changes…" />
         ) : changes.length === 0 ? (
-          <Empty title="No changes in the retention window" />
+          <Empty title="No changes found" />
         ) : (
-          <Changes changes={changes} values={!hasLargeValues(bucket)} selected={selected} onOpen={open} />
+          <Changes changes={changes} values={!hasLargeValues(bucket)} selected={selected} onOpen={open}
+            hasGaps={hasGaps} gapBefore={(i) => gapText(gapBefore(i), pattern)} />
+        )}
+        {hasGaps && !bucket.mirror && (
+          <p class="quiet">A backup may have the missing changes: <Command name="log" bucket={bucket} pattern={pattern} flags="--from-backup TARGET" /></p>
         )}
         <p class="foot" role="status">
           {changes && plural(changes.length, "change") + (feed.more.value ? " loaded" : "")}
@@ -109,11 +118,18 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
       </section>
       {at !== null && (
         <section class="panel">
-          <MomentPanel key={`${at} ${pattern}`} bucket={bucket} pattern={pattern} text={at} change={changes?.[selected]} onShow={show} />
+          <MomentPanel key={`${at} ${pattern}`} bucket={bucket} pattern={pattern} text={at} change={changes?.[selected]} onShow={show}
+            gap={changes && selected >= 0 ? gapAfter(stepOf(changes, selected)[0]) : null} />
         </section>
       )}
     </main>
   );
+}
+
+function gapText(gap: Revisions | null, pattern: string): string {
+  if (!gap) return "";
+  const revisions = gap.from === gap.to ? `revision ${gap.from}` : `revisions ${gap.from} to ${gap.to}`;
+  return `Changes ${pattern === ">" ? "are" : "may be"} missing: ${revisions}`;
 }
 
 const operations = { PUT: ["put", "create"], DEL: ["delete", "delete"], PURGE: ["purge", "delete"] } as const;
@@ -123,18 +139,28 @@ function Operation({ of }: { of: Entry }) {
   return <span class={`mark ${style}`}>{word}</span>;
 }
 
-function Changes(p: { changes: Entry[]; values: boolean; selected: number; onOpen: (index: number) => void }) {
+interface ChangesProps {
+  changes: Change[];
+  values: boolean;
+  selected: number;
+  hasGaps: boolean; // the rows need room for the label of a gap
+  gapBefore: (index: number) => string;
+  onOpen: (index: number) => void;
+}
+
+function Changes(p: ChangesProps) {
   return (
-    <List length={p.changes.length} row={52} label="Changes" selected={p.selected} onSelect={p.onOpen} onOpen={p.onOpen}>
+    <List length={p.changes.length} row={p.hasGaps ? 68 : 52} label="Changes" selected={p.selected} onSelect={p.onOpen} onOpen={p.onOpen}>
       {(i) => {
         const e = p.changes[i]!;
         const [newest, oldest] = stepOf(p.changes, i);
+        const gap = p.gapBefore(i);
         return (
           <div class="change">
             {e.transaction > 0 && <span class={"bracket" + (i === newest ? " top" : "") + (i === oldest ? " bottom" : "")} />}
             <Operation of={e} />
             <KeyName name={e.key} />
-            <span class="glance">{p.values ? glance(e) : e.operation === "PUT" && size(e.size)}</span>
+            <span class="glance">{e.erased ? "erased by a purge" : p.values ? glance(e) : e.size > 0 && size(e.size)}</span>
             <span class="when">#{e.revision}</span>
             <small>
               <time dateTime={e.created.toISOString()}>{exact(e.created)}</time>
@@ -142,6 +168,7 @@ function Changes(p: { changes: Entry[]; values: boolean; selected: number; onOpe
               {e.message && <q>{e.message}</q>}
               {e.transaction > 0 && <span>transaction from #{e.transaction}</span>}
             </small>
+            {gap && <span class="gap">{gap}</span>}
           </div>
         );
       }}
@@ -149,9 +176,18 @@ function Changes(p: { changes: Entry[]; values: boolean; selected: number; onOpe
   );
 }
 
-function MomentPanel(p: { bucket: Bucket; pattern: string; text: string; change: Entry | undefined; onShow: (moment: string | null) => void }) {
+interface MomentProps {
+  bucket: Bucket;
+  pattern: string;
+  text: string;
+  change: Entry | undefined; // the selected one
+  gap: Revisions | null; // directly after it
+  onShow: (moment: string | null) => void;
+}
+
+function MomentPanel(p: MomentProps) {
   const { value: state, error } = useLoad(async () => readAt(p.bucket, p.pattern, parseMoment(p.text)), []);
-  const [rolling, setRolling] = useState(false);
+  const [rolling, setRolling] = useState<"before" | "to" | null>(null);
   const name = state?.at.time ? exact(new Date(state.at.time)) : /^\d+$/.test(p.text) ? `revision ${p.text}` : p.text;
   const transaction = state?.transaction && state.transaction.from < state.transaction.to ? state.transaction : null;
   const previous = (transaction?.from ?? state?.at.revision ?? 0) - 1;
@@ -164,12 +200,16 @@ function MomentPanel(p: { bucket: Bucket; pattern: string; text: string; change:
         <div class="actions">
           {state && previous >= state.oldest.revision && jump(previous, transaction ? "Before this transaction" : "Previous revision")}
           {split && jump(split.to, "After this transaction")}
-          {state && !split && mayWrite(p.bucket) && <button type="button" class="main" onClick={() => setRolling(true)}>Roll back to here…</button>}
+          {p.change && mayWrite(p.bucket) && <button type="button" class="main" onClick={() => setRolling("before")}>Undo from this change…</button>}
+          {state && !split && mayWrite(p.bucket) && (
+            <button type="button" class={p.change ? "" : "main"} onClick={() => setRolling("to")}>Roll back to here…</button>
+          )}
           <button type="button" class="plain" aria-label="Close" onClick={() => p.onShow(null)}>✕</button>
         </div>
       </div>
       <Problem error={error} />
-      {String(error).includes("outside the retention window") && <BackupHint bucket={p.bucket} pattern={p.pattern} moment={parseMoment(p.text).time ?? p.text} />}
+      {p.gap && <p class="quiet">The list has a gap after this change, so it may not be the last good one. To undo a mistake, select the mistake itself.</p>}
+      {isOutside(error) && !p.gap && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={`--to '${parseMoment(p.text).time ?? p.text}'`} />}
       {!state && !error && <Loading text="Reading the past…" />}
       {split && (
         <p class="problem" role="alert">
@@ -177,19 +217,25 @@ function MomentPanel(p: { bucket: Bucket; pattern: string; text: string; change:
         </p>
       )}
       {transaction && !split && <p class="quiet">Revisions {transaction.from} to {transaction.to} are one transaction.</p>}
-      {state && p.change && <ChangeDetail key={p.change.revision} bucket={p.bucket} change={p.change} />}
+      {p.change && <ChangeDetail key={p.change.revision} bucket={p.bucket} change={p.change} />}
       {state && <Keys state={state} />}
-      {state && rolling && <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={state.at} name={name} onClose={() => setRolling(false)} />}
+      {state && rolling === "to" && <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={state.at} name={name} onClose={() => setRolling(null)} />}
+      {p.change && rolling === "before" && (
+        <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={{ before: p.change.revision }}
+          name={`the state before revision ${p.change.transaction || p.change.revision}`} onClose={() => setRolling(null)} />
+      )}
     </>
   );
 }
 
 /** ChangeDetail shows what one revision did to its key. */
 function ChangeDetail({ bucket, change }: { bucket: Bucket; change: Entry }) {
-  const { value: sides, error } = useLoad(
-    () => Promise.all([change.revision - 1, change.revision].map(async (revision) => (await readAt(bucket, change.key, { revision })).entries[0])),
-    [],
-  );
+  const { value: sides, error } = useLoad(async () => {
+    const read = async (at: Moment) => (await readAt(bucket, change.key, at)).entries[0];
+    // Where the window starts after the previous revision, the server still knows the state before this one.
+    const earlier = read({ revision: change.revision - 1 }).catch((err) => (isOutside(err) ? read({ before: change.revision }) : Promise.reject(err)));
+    return Promise.all([earlier, read({ revision: change.revision })]);
+  }, []);
   const [before, after] = (sides ?? []).map((e) => (e?.operation === "PUT" && !e.erased ? e.value : null));
   return (
     <div class="detail">
@@ -199,7 +245,7 @@ function ChangeDetail({ bucket, change }: { bucket: Bucket; change: Entry }) {
         {change.writer && <span>by {change.writer}</span>}
         {change.message && <q>{change.message}</q>}
       </p>
-      <Problem error={error} />
+      {isOutside(error) ? <p class="quiet">The key's earlier value is no longer known.</p> : <Problem error={error} />}
       {sides?.some((e) => e?.erased) && <p class="quiet">A purge has erased this key's earlier values.</p>}
       {(before || after) && <Difference before={before ?? null} after={after ?? null} />}
     </div>
