@@ -38,6 +38,9 @@ func (s *backupSource) check(cmd *cobra.Command) error {
 	if given := s.options(); len(given) > 0 && !cmd.Flags().Changed("from-backup") {
 		return cli.Usagef("%s requires --from-backup", given[0])
 	}
+	if cmd.Flags().Changed("from-backup") && s.location == "" {
+		return cli.Usagef("--from-backup is empty")
+	}
 	return nil
 }
 

@@ -10,9 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
-// missingBudget bounds the search for missing revisions in one proof or page; see changelog.Archive.FirstMissing.
-const missingBudget = 1 << 16
-
 // knownPast decides which part of a bucket's past is known, for one request on one frozen state. Clients only show its
 // answers. See docs/dev/adr/0081-undo-from-the-mistake.md.
 type knownPast struct {
@@ -152,7 +149,7 @@ func (k *knownPast) removesInOrder(rec *changelog.Record) bool {
 }
 
 func (k *knownPast) hasAll(from, to uint64) bool {
-	return k.archive.FirstMissing(from, to, new(missingBudget)) > to
+	return k.archive.SearchLosses().First(from, to) > to
 }
 
 func (k *knownPast) firstRevision() uint64 { return max(k.stream.Config().FirstSeq, 1) }
@@ -160,11 +157,11 @@ func (k *knownPast) firstRevision() uint64 { return max(k.stream.Config().FirstS
 // missing returns the ranges of a page in which changes of the selected keys may be missing, in order. listed has the
 // page's revisions in order, and span the revisions that it covers.
 func (k *knownPast) missing(span api.RevisionRange, listed []uint64) []api.RevisionRange {
-	ranges, budget := []api.RevisionRange{}, missingBudget
+	ranges, losses := []api.RevisionRange{}, k.archive.SearchLosses()
 	from, end := max(span.From, k.firstRevision()), min(span.To+1, k.completeFrom())
 	for _, next := range append(listed, end) {
 		if next = min(next, end); from < next && !k.followsKnownRevision(from) {
-			if first := k.archive.FirstMissing(from, next-1, &budget); first < next {
+			if first := losses.First(from, next-1); first < next {
 				ranges = append(ranges, api.RevisionRange{From: first, To: next - 1})
 			}
 		}

@@ -24,7 +24,7 @@ func (o *ChangeOptions) addMissing(g *Gaps, b *natskv.Bucket, filter string, pag
 	case !b.Retains():
 		g.guess(b, filter, from, page.Revision)
 	case page.OldestRevision > 0 && !since.After(page.OldestTime):
-		g.guess(b, filter, from, min(page.OldestRevision, page.Revision))
+		g.guess(b, filter, from, page.OldestRevision-1)
 	}
 }
 

@@ -96,7 +96,7 @@ func Revisions(r api.RevisionRange) string {
 }
 
 // unknownHints says how to proceed when the bucket no longer has the state of c.At. A revision from an old log is often
-// just the row above the mistake, so they lead with the change that follows it.
+// just the row above the mistake, so they also name the change that follows it.
 func (c Past) unknownHints(ctx context.Context, b *natskv.Bucket, filter string) (hints []string) {
 	exact := c.BackupHint(&b.Info.Config, filter)
 	revision, ok := c.At.revision()
@@ -108,15 +108,18 @@ func (c Past) unknownHints(ctx context.Context, b *natskv.Bucket, filter string)
 		hints = append(hints, s.doubt(revision))
 	}
 	inWindow := b.Retains() && s.next > 0 && c.knowsBefore(ctx, b, filter, s.next)
-	if s.next > 0 && !s.unlisted && (inWindow || s.hidesChanges()) {
+	if inWindow || s.next > 0 && s.hidesChanges() {
 		words := kvCommand("rollback", c.Bucket, filter, "--before", strconv.FormatUint(s.next, 10))
 		if !inWindow {
 			words = append(words, fromBackup...)
 		}
 		hints = append(hints, fmt.Sprintf("to undo revision %d and all later changes: %s", s.next, cli.Words(words...)))
 	}
-	if s.hidesChanges() {
+	switch {
+	case s.hidesChanges():
 		return append(hints, BackupLogHint(b, filter))
+	case s.unlisted: // The user knows the revision from elsewhere, so the exact state comes first.
+		return append([]string{exact}, hints...)
 	}
 	return append(hints, exact)
 }
