@@ -157,7 +157,9 @@ func (c *agedCase) undo(u *agedUser, advice string) {
 		}
 		_, notes := u.run("cleat kv log BUCKET")
 		for _, command := range hints(notes) {
-			if !strings.HasPrefix(command, "cleat kv log") {
+			if strings.HasPrefix(command, "cleat kv edit") {
+				u.run(command)
+			} else if strings.HasPrefix(command, "cleat kv rollback") {
 				u.run(command + " --force")
 			}
 		}
