@@ -1,0 +1,68 @@
+package backup
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+func before(revision uint64) KeysQuery {
+	return KeysQuery{Revision: &revision, Before: true, Rollback: func(to string) string { return "--to " + to }}
+}
+
+func TestKeysBeforeAChange(t *testing.T) {
+	r := newRig(t)
+	store := r.bucket("B", 1)
+	_, step := r.follow()
+	must(store.PutString(r.ctx, "a", "1"))
+	must(store.PutString(r.ctx, "purged", "1"))
+	step()
+	r.ok(must(r.js.Stream(r.ctx, "KV_B")).Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B.purged")))
+	must(must(natskv.Open(r.ctx, r.js, "B")).Commit(r.ctx, []natskv.Op{{Key: "a", Value: []byte("2")}, {Key: "b", Value: []byte("2")}}))
+	r.ok(store.Purge(r.ctx, "a"))
+	step()
+	r.expectKeys(before(1), map[string]string{})
+	r.expectKeys(before(2), map[string]string{"a": "1"})
+	r.expectKeys(before(3), map[string]string{"a": "1"}) // Unlike revision 2, this state follows the stream purge.
+	r.expectKeys(before(4), map[string]string{"a": "1"})
+	_, err := r.keys(before(6))
+	r.fails(err, "does not exist yet")
+}
+
+// A bucket that was deleted and created again has issued its revisions twice.
+func TestLogOfABackupFollowsTheLiveBucket(t *testing.T) {
+	r := newRig(t)
+	for range 9 {
+		must(r.bucket("B", 1).PutString(r.ctx, "old", "v"))
+	}
+	r.create()
+	r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
+	store := r.bucket("B", 1)
+	must(store.PutString(r.ctx, "k", "lost"))
+	must(store.PutString(r.ctx, "k", "copied"))
+	_, step := r.follow()
+	must(store.PutString(r.ctx, "k", "followed"))
+	r.ok(store.Delete(r.ctx, "k"))
+	step()
+	r.create()
+
+	var rows []string
+	o := kvclient.ChangeOptions{OnGap: func(gap api.RevisionRange) { rows = append(rows, "gap "+gap.String()) }}
+	q := KeysQuery{Live: must(natskv.Open(r.ctx, r.js, "B")), Filter: ">", Notify: quiet}
+	r.ok(r.store.Changes(r.ctx, r.session, q, o, func(e *kvclient.Entry) error {
+		rows = append(rows, fmt.Sprint(e.Key(), " ", e.Revision()))
+		return nil
+	}))
+	if want := []string{"gap 1", "k 2", "k 3", "k 4"}; !slices.Equal(rows, want) {
+		t.Errorf("got %q, want %q", rows, want)
+	}
+	r.expectKeys(before(4), map[string]string{"k": "followed"})
+	_, err := r.keys(before(2))
+	r.fails(err, "no backup has")
+}
