@@ -73,7 +73,7 @@ const policy = `
 	cluster, tenant, jetstream/opstats < jetstream/direct, jetstream/ingest < jetstream;
 	stream < jetstream/schedule;
 	jetstream/authz, jetstream/advisory, jetstream/schedule < jetstream/ingest;
-	broker, stream, kv < jetstream/authz < jetstream/delivery, jetstream/direct, broker/leaf;
+	broker, stream, kv < jetstream/authz < jetstream/delivery, jetstream/direct;
 	jetstream/authz < jetstream;
 	jetstream/backup, jetstream/delivery, jetstream/mirror < jetstream;
 	broker, cluster < broker/routes;

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/leaf"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/internal/server"
@@ -42,6 +43,7 @@ func (ln *leafNodes) options(c *config.Config) leaf.Options {
 		PingInterval: c.Limits.PingInterval, PingMax: c.Limits.PingMax, LeafPingInterval: max(0, l.PingInterval), LeafPingMax: l.PingMax,
 		Reconnect: l.Reconnect, Isolate: l.Isolate, HasQuorum: ln.hasQuorum, APISharing: ln.apiSharing(c),
 		Report:      ln.report,
+		NewKeyGuard: func(a *broker.Account, deny []string) leaf.KeyGuard { return new(authz.NewLink(a, deny)) },
 		HoldsWrites: func() bool { return n.cluster != nil && n.cluster.HoldsWrites() },
 	}
 	if c.Cluster.Enabled() {

@@ -14,7 +14,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
 	"github.com/cleatkv/cleat/internal/wire"
@@ -175,7 +174,7 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	publish, subscribe := userFilters(id.Permissions)
 	c.perms.user, c.perms.receive, c.perms.send = id.Permissions, publish, subscribe.withDeny(connect.DenyPub)
 	c.establish()
-	c.perms.sendKeys = authz.NewLink(c.client.Account(), c.perms.send.deny)
+	c.perms.sendKeys = o.NewKeyGuard(c.client.Account(), c.perms.send.deny)
 	if !connect.Hub && !checksKeys(connect.ChecksKeys, connect.Version, connect.Protocol, connect.Compression) {
 		c.perms.receiveKeys.Unchecked(c.client, c.beyond.Cluster)
 	}

@@ -92,6 +92,7 @@ func (s *Service) newConn(nc net.Conn, d *dialer) *conn {
 	c.ctx, c.cancel = context.WithCancel(s.ctx)
 	c.client = o.Broker.NewLeafClient(c.id, output{c}, o.PendingMax)
 	c.pinger.conn = c
+	c.perms.sendKeys, c.perms.receiveKeys = o.NewKeyGuard(nil, nil), o.NewKeyGuard(nil, nil) // The handshake restricts them.
 	return c
 }
 

@@ -15,7 +15,6 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -58,7 +57,7 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	c.beyond = &broker.Beyond{Cluster: cmp.Or(info.Cluster, c.remoteName), Hub: !r.Hub}
 	c.establish()
 	a := c.client.Account()
-	c.perms.sendKeys, c.perms.receiveKeys = authz.NewLink(a, r.DenyExports), authz.NewLink(a, c.perms.receive.deny)
+	c.perms.sendKeys, c.perms.receiveKeys = o.NewKeyGuard(a, r.DenyExports), o.NewKeyGuard(a, c.perms.receive.deny)
 	if r.Hub && !checksKeys(info.ChecksKeys, info.Version, info.Proto, info.Compression) {
 		c.perms.receiveKeys.Unchecked(c.client, c.beyond.Cluster)
 	}

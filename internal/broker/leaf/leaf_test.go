@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	testport "github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/wait"
 )
@@ -66,7 +67,8 @@ func open(t *testing.T, name string, change func(*Options), to ...*end) *end {
 	e.a = b.Account(broker.GlobalAccount)
 	var last atomic.Uint64
 	o := Options{
-		Broker: b, Sessions: sessions(t, auth.Options{}), Logger: slog.New(slog.NewTextHandler(e.log, nil)), NextID: func() uint64 { return last.Add(1) },
+		NewKeyGuard: func(a *broker.Account, deny []string) KeyGuard { return new(authz.NewLink(a, deny)) },
+		Broker:      b, Sessions: sessions(t, auth.Options{}), Logger: slog.New(slog.NewTextHandler(e.log, nil)), NextID: func() uint64 { return last.Add(1) },
 		ServerID: "ID" + name, ServerName: name, Reconnect: 20 * time.Millisecond,
 		Listen: &Listen{Host: "127.0.0.1", On: func() (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:0") }},
 	}

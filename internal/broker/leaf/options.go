@@ -20,6 +20,9 @@ type Options struct {
 	Logger   *slog.Logger
 	NextID   func() uint64 // allocates connection IDs from the same sequence as for clients
 
+	// NewKeyGuard returns the guard for one direction of a connection, given its deny list. It is required.
+	NewKeyGuard func(a *broker.Account, deny []string) KeyGuard
+
 	ServerID, ServerName, Version, GitCommit string
 
 	Cluster   string // name of this server's cluster; empty for a standalone server

@@ -7,7 +7,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/wire"
@@ -38,7 +37,7 @@ type permissions struct {
 
 	// sendKeys and receiveKeys apply the send and receive permissions to the keys that a JetStream request accesses,
 	// because the request's own subject does not name them.
-	sendKeys, receiveKeys authz.Link
+	sendKeys, receiveKeys KeyGuard
 
 	mu   sync.Mutex
 	acks map[string]struct{} // the consumers that have delivered to the remote, by ackKey
@@ -231,4 +230,16 @@ func userFilters(p *auth.Permissions) (publish, subscribe filter) {
 // withoutQueueRules returns a permission list without its queue group rules, which have the form "subject queue".
 func withoutQueueRules(list []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return strings.Contains(s, " ") })
+}
+
+// KeyGuard authorizes the keys of the JetStream requests that cross a connection in one direction.
+type KeyGuard interface {
+	// Admit authorizes a message whose subject the connection's permissions allow.
+	Admit(subject string, header, body []byte) broker.Verdict
+
+	// Unchecked declares that the remote server does not authorize the keys in its users' requests.
+	Unchecked(c *broker.Client, cluster string)
+
+	// RefuseLocks declares that the remote server does not authorize its users' lock requests.
+	RefuseLocks()
 }
