@@ -8,10 +8,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // A message expires only through a log entry, so all replicas agree and an expired key never reappears. The leader
@@ -145,57 +143,6 @@ func (s *Stream) overdue() bool {
 func (s *Stream) Expired(m *stream.Stream, msg *storage.Message) bool {
 	at := m.ExpiresAt(msg)
 	return at != 0 && at <= s.LogTime() && !s.Config().Restoring()
-}
-
-// ReadIndex prepares a linearizable read. It calls done(nil) once the local state machine contains every write that was
-// acknowledged before the call, and no message that had expired by then. Without a local replica it calls
-// done(ErrNoReplica).
-func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
-
-// ReadNewest is like ReadIndex, but prepares only a read of the newest message that matches filter. A replica that holds a
-// read lease can then answer without waiting for writes to other keys. An empty filter matches the whole stream.
-func (s *Stream) ReadNewest(filter string, done func(error)) {
-	s.readUnexpired(filter, expiryRead{done: done})
-}
-
-// ReadSkipping is like ReadNewest, but does not wait for the end of a long removal. The caller must then skip the messages
-// in stream.Stream.ExpiryBacklog.
-func (s *Stream) ReadSkipping(filter string, done func(error)) {
-	s.readUnexpired(filter, expiryRead{done: done, skips: true})
-}
-
-func (s *Stream) readUnexpired(filter string, read expiryRead) {
-	s.startRead(replica.Read{Key: filter, Done: func(err error) {
-		if err != nil || !s.overdue() {
-			read.done(err)
-			return
-		}
-		s.expire(read)
-	}})
-}
-
-// ReadKey is like ReadNewest, but does not remove expired messages first. The caller must test the message with
-// Expired, and call ExpireKey if it has expired. With a non-empty filter, done may run on a peer connection's
-// goroutine, so done must only hand the read to a worker goroutine; see replica.Read.
-func (s *Stream) ReadKey(filter string, done func(error)) {
-	s.startRead(replica.Read{Key: filter, Done: done, Brief: filter != ""})
-}
-
-// startRead passes a read, whose key may be a filter, to the local replica.
-func (s *Stream) startRead(read replica.Read) {
-	r := s.rep.Load()
-	if r == nil || r.LogOnly() {
-		read.Done(ErrNoReplica)
-		return
-	}
-	if b := s.branch.Load(); b.holdsBack() {
-		s.readAfterBranch(b, read)
-		return
-	}
-	if subject.HasWildcard(read.Key) {
-		read.Key = ""
-	}
-	r.ReadKey(read)
 }
 
 // ExpireKey removes the newest message that matches a filter if it has expired, and calls done once the local replica
