@@ -32,7 +32,8 @@ func (s *Stream) CopyGaps(r storage.Reader, a *changelog.Archive) []CopyGap {
 	}
 	gaps := s.gapsBeforePromotion(r, a)
 	for _, o := range cfg.Origins() {
-		if f, _ := followedOf(r, o.Key()); f.Missed != nil { // A source stores a change when it copies it.
+		if f, _ := followedOf(r, o.Key()); f.Missed != nil {
+			// A bucket stamps a change from a source with the time of the copy, so the gap is where it was detected.
 			found := f.Missed.Time.UnixNano()
 			next, _ := a.SeqAtTime(found)
 			gaps = append(gaps, CopyGap{Seqs: api.SeqSpan{next, next}, Time: found})

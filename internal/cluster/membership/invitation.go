@@ -19,7 +19,8 @@ var errUninvited = errors.New("the address is only remembered, and no cluster.ro
 
 // invited reports whether the configuration is evidence that a peer belongs to this server's cluster.
 func (f *Joiner) invited(from peer.Hello, g *peers.Greeting) bool {
-	earlierRelease := g.Format() < meta.FormatInvitations // It does not say why it has called.
+	// An earlier release does not report whether it dialed a configured route or a remembered address, so it is accepted.
+	earlierRelease := g.Format() < meta.FormatInvitations
 	return from.Configured || earlierRelease || f.isLoneSeed()
 }
 

@@ -7,7 +7,8 @@ import (
 
 // Distance is never a fault. It only decides where leaders go.
 const (
-	// A leader whose quorum has moved remoteFrom away yields to a voter whose quorum is remoteFactor times as near.
+	// A leader whose round trip to its quorum has grown to remoteFrom transfers leadership to a voter whose round trip is
+	// shorter by remoteFactor.
 	remoteFrom   = 250 * time.Millisecond
 	remoteFactor = 4
 

@@ -53,11 +53,11 @@ type Tracker struct {
 	remote  streak               // see View.RemoteSince
 	updated time.Time
 
-	score     time.Duration
-	fault     Fault
-	sidelined bool
-	outdone   streak // a majority is in better shape
-	doubtful  bool   // some server's disk may be slow or stalled
+	score           time.Duration
+	fault           Fault
+	sidelined       bool
+	healthyMajority streak // this server has a fault, and a majority has none
+	doubtful        bool   // some server's disk may be slow or stalled
 }
 
 type peerState struct {
@@ -123,7 +123,7 @@ func (t *Tracker) Update(now time.Time, self uint64, o Observation) *View {
 
 	symptom, present := t.symptom(v, o)
 	t.updateFault(passed, symptom)
-	worse := t.outdone.lasts(now, t.fault != None && outdone(v, t.fault, o.Peers), sidelineAfter)
+	worse := t.healthyMajority.lasts(now, t.fault != None && hasHealthyMajority(v, t.fault, o.Peers), sidelineAfter)
 	t.sidelined = worse && (present || t.sidelined) && !o.ReportOnly
 	v.Own.Fault, v.Own.Sidelined, v.Recovering = t.fault, t.sidelined, t.fault != None && !present
 
@@ -202,9 +202,9 @@ func (t *Tracker) updateFault(passed time.Duration, symptom Fault) {
 	}
 }
 
-// outdone reports whether a majority has no fault and a working disk. Every sidelined server has a fault, so they are
+// hasHealthyMajority reports whether a majority has no fault and a working disk. Every sidelined server has a fault, so they are
 // always a minority. A server of an older release is only assumed to be better than one that has halted.
-func outdone(v *View, fault Fault, peers []Peer) bool {
+func hasHealthyMajority(v *View, fault Fault, peers []Peer) bool {
 	return majorityOfOthers(peers, func(p Peer) bool {
 		if !p.Reports {
 			return p.Responsive && fault.Halts()
