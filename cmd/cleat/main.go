@@ -66,6 +66,9 @@ func wantsServer(root *cobra.Command, args []string) bool {
 	if slices.Contains([]string{"-h", "--help", "-help", "-v", "--version", "-version"}, args[0]) {
 		return false
 	}
+	if strings.HasPrefix(args[0], "--endpoints") { // etcdctl's flag, for which the tool has a hint.
+		return false
+	}
 	args = cli.Shortcut(root, "kv", args)
 	return !slices.ContainsFunc(args, func(a string) bool {
 		return slices.ContainsFunc(root.Commands(), func(c *cobra.Command) bool { return c.Name() == a })
