@@ -5,7 +5,7 @@ GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 ACTIONLINT  := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 60f45c72
+FROM        ?= 8a3850e5
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 8f7d213,$(FROM)),,|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
@@ -64,7 +64,7 @@ lint: deps ## Formatting and static analysis.
 	scripts/clients.sh lint
 
 api: ## Check that the public Go packages are compatible with the last release.
-	scripts/apidiff.sh 60f45c72
+	scripts/apidiff.sh 8a3850e5
 
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
 	scripts/race.sh $(RACE)

@@ -62,7 +62,7 @@ func TestHeldUpgradeAndRollback(t *testing.T) {
 	w.expectFormat(meta.Format)
 	w.round()
 
-	// From now on the release refuses the directory, and leaves it intact.
+	// From now on a release of an older format refuses the directory, and leaves it intact.
 	s := servers[2]
 	eventually(t, "the directory is marked", func() bool {
 		id, _ := os.ReadFile(filepath.Join(s.Dir, "data", "server.id"))
@@ -70,8 +70,8 @@ func TestHeldUpgradeAndRollback(t *testing.T) {
 	})
 	s.Kill()
 	s.Command = released
-	if err := s.Start(); err == nil {
-		t.Error("the release starts on a directory of the new format")
+	if err := s.Start(); (err == nil) != (format == meta.Format) {
+		t.Errorf("the start of a release of format %d on a directory of format %d: %v", format, meta.Format, err)
 	}
 	s.Kill()
 	s.Command = held

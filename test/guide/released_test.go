@@ -10,10 +10,21 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-var releasedManuals = map[string]string{"0.5": "7d67b10d", "0.6": "60f45c72"}
+var releasedManuals = map[string]string{"0.5": "7d67b10d", "0.6": "60f45c72", "0.7": "8a3850e5"}
 
 // differences lists every edit that an example of a released manual needs in order to pass on this build.
-var differences = []struct{ version, page, was, is, reason string }{}
+var differences = []struct{ version, page, was, is, reason string }{
+	{"0.5", "undo", `~ db.host: "wrong" -> "db1"`, "~ db.host", namesOnly},
+	{"0.5", "undo", `+ db.port: "5432"`, "+ db.port", namesOnly},
+	{"0.6", "undo", `~ db.host: "wrong" -> "db1"`, "~ db.host", namesOnly},
+	{"0.6", "undo", `+ db.port: "5432"`, "+ db.port", namesOnly},
+	{"0.6", "undo", `+ db.host: "db1"`, "+ db.host", namesOnly},
+	{"0.7", "undo", `~ db.host: "wrong" -> "db1"`, "~ db.host", namesOnly},
+	{"0.7", "undo", `+ db.port: "5432"`, "+ db.port", namesOnly},
+	{"0.7", "undo", `+ db.host: "db1"`, "+ db.host", namesOnly},
+}
+
+const namesOnly = "a forced rollback without a terminal prints no values, because they may be secrets"
 
 // TestReleasedManuals runs the examples that users of earlier versions have copied.
 func TestReleasedManuals(t *testing.T) {
