@@ -3,10 +3,12 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -40,51 +42,156 @@ func TestParseAcceptsAnySplit(t *testing.T) {
 	}
 }
 
-func TestTableShowsLossesSpreadAndFailures(t *testing.T) {
-	systems := []*system{{name: "cleat", kind: cleat}, {name: "etcd", kind: etcd}, {name: "old", kind: baseline}}
-	r := newResults(options{rounds: 3}, systems)
-	for _, v := range []float64{30_049, 10_000, 20_000} {
-		r.add("a/b", systems[0], metrics{rate: v, cpu: v / 1e4, p99: 1})
-		r.add("a/b", systems[1], metrics{rate: 2 * v, cpu: v / 1e3})
-		r.add("a/b", systems[2], metrics{rate: 9 * v})
+func addRounds(r *results, step string, s *system, m metric, samples ...float64) {
+	for i, v := range samples {
+		if !math.IsNaN(v) {
+			r.add(step, s, i+1, metrics{m: v})
+		}
 	}
-	r.add("a/b", systems[1], metrics{memory: 5})
-	got := r.markdown(table{rows: []row{{"rate", "a/b", rate, ""}, {"cpu", "a/b", cpu, ""}, {"memory", "a/b", memory, ""}}}, r.published(), true)
-	const want = `| | cleat | etcd |
+}
+
+func TestTableShowsRatiosOfRoundsAndOnlyUnanimousWinners(t *testing.T) {
+	systems := []*system{{name: "cleat", kind: cleat}, {name: "etcd", kind: etcd}, {name: "old", kind: baseline}}
+	r, failed := newResults(systems), math.NaN()
+	add := func(m metric, ours, theirs []float64) {
+		addRounds(r, "a/b", systems[0], m, ours...)
+		addRounds(r, "a/b", systems[1], m, theirs...)
+	}
+	add(rate, []float64{30_049, 10_000, 20_000, 40_000, 15_000}, []float64{60_098, 20_000, 25_000, 50_000, 60_000}) // The ranges overlap.
+	add(cpu, []float64{1, 2, 3, 4, 5}, []float64{10, 20, 30, 40, 50})
+	add(p99, []float64{1, 1, 1, 1, 11}, []float64{10, 10, 10, 10, 10})
+	add(wait, []float64{1, 2, 3, 4, 5}, []float64{failed, 4, 6, 8, 10})
+	add(requests, []float64{2, 2, 2, 2, 2}, []float64{2.001, 2.001, 2.001, 2.001, 2.001})
+	add(memory, nil, []float64{5})
+	addRounds(r, "a/b", systems[2], cpu, 0.1, 0.1, 0.1, 0.1, 0.1)
+	addRounds(r, "a/c", systems[0], cpu, 1, 1, 1, 2, 10)
+	got := r.markdown(table{rows: []row{
+		newRow("lost", "a/b", rate), newRow("won", "a/b", cpu), newRow("disputed", "a/b", p99), newRow("too few", "a/b", wait),
+		newRow("tied", "a/b", requests), newRow("failed", "a/b", memory), {title: "per", step: "a/b", metric: cpu, per: "a/c"},
+	}}, r.published(), "cleat 1.0")
+	const want = `| 5 rounds | cleat 1.0 | etcd |
 |---|--:|--:|
-| rate | 20,000 (10,000–30,000) | **40,000** (20,000–60,100) |
-| cpu | **2** (1–3) | 20 (10–30) |
-| memory | failed | 5 (5–5), 1 of 3 rounds |
+| lost | 20,000 | **50,000**; 0.5× (0.25–0.8) |
+| won | **3** | 30; 0.1× (0.1–0.1) |
+| disputed | 1 | 10; 0.1× (0.1–1.1) |
+| too few | 3 | 7; 0.5× (0.5–0.5), 4 of 5 rounds |
+| tied | 2 | 2; 1× (1–1) |
+| failed | failed | 5 (5–5), 1 of 5 rounds |
+| per | 2 (0.5–3) | failed |
 `
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
 
-// A mistake here would otherwise appear only at the end of a 20-minute run.
-func TestEveryRowIsMeasuredAndHasAPlace(t *testing.T) {
-	published := map[string]bool{}
-	for _, w := range suite {
-		for _, s := range w.steps {
-			published[w.name+"/"+s.name] = !w.unpublished
+func TestResultsFileReplacesWholeSteps(t *testing.T) {
+	systems := []*system{{name: "cleat", kind: cleat}, {name: "etcd", kind: etcd}}
+	path := filepath.Join(t.TempDir(), "results")
+	first, second := newResults(systems), newResults(systems)
+	addRounds(first, "a/b", systems[0], rate, 1)
+	addRounds(first, "a/c", systems[1], rate, 2)
+	addRounds(second, "a/c", systems[0], rate, 3)
+	if err := errors.Join(first.mergeFile(path), second.mergeFile(path)); err != nil {
+		t.Fatal(err)
+	}
+	if got := fmt.Sprint(second.samples); got != "map[a/b/cleat/0:map[1:1] a/c/cleat/0:map[1:3]]" {
+		t.Errorf("the samples are %s", got)
+	}
+}
+
+// copyManual copies the pages with figures to a temporary repository.
+func copyManual(t *testing.T) (root string, read func(name string) *page) {
+	root = t.TempDir()
+	for _, name := range []string{"docs/benchmarks.md", "README.md"} {
+		text, err := os.ReadFile(filepath.Join("..", name))
+		if err := errors.Join(err, os.MkdirAll(filepath.Join(root, "docs"), 0o755), os.WriteFile(filepath.Join(root, name), text, 0o644)); err != nil {
+			t.Fatal(err)
 		}
 	}
-	for page, all := range map[string][]table{"../docs/benchmarks.md": slices.Concat(tables, []table{{name: "method"}}), "../README.md": {headline, headlineLocks}} {
-		text, _ := os.ReadFile(page)
-		path := filepath.Join(t.TempDir(), "page")
-		os.WriteFile(path, text, 0o644)
-		for _, table := range all {
-			if err := rewrite(path, map[string]string{table.name: "new " + table.name + "\n"}); err != nil {
-				t.Error(err)
+	return root, func(name string) *page {
+		p, err := readPage(filepath.Join(root, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return p
+	}
+}
+
+// measured returns results with n rounds of cleat for every metric of the published workloads that match.
+func measured(workloads string, n int) *results {
+	r := newResults([]*system{{name: "cleat", kind: cleat}})
+	for _, w := range suite {
+		if w.unpublished || !regexp.MustCompile(workloads).MatchString(w.name) {
+			continue
+		}
+		for _, s := range w.steps {
+			for m := range written + 1 {
+				addRounds(r, w.name+"/"+s.name, r.systems[0], m, slices.Repeat([]float64{1}, n)...)
 			}
-			if text, _ := os.ReadFile(path); !strings.Contains(string(text), "-->\nnew "+table.name+"\n<!--") {
-				t.Errorf("%s: %s was not replaced", page, table.name)
+		}
+	}
+	return r
+}
+
+// A mistake here would otherwise appear only at the end of a long run.
+func TestEveryRowIsMeasuredAndHasAPlace(t *testing.T) {
+	root, read := copyManual(t)
+	if err := measured("", roundsMin).publish(root, setup{"cleat 98.0", "here"}); err != nil {
+		t.Fatal(err)
+	}
+	for name, all := range map[string][]table{"docs/benchmarks.md": tables, "README.md": {headline, headlineLocks}} {
+		for _, table := range all {
+			if !strings.HasPrefix(read(name).section(table.name), "| 5 rounds | cleat 98.0 |") {
+				t.Errorf("%s: the default run does not replace %s", name, table.name)
 			}
 			for _, row := range table.rows {
-				if !published[row.step] || row.peerStep != "" && !published[row.peerStep] {
-					t.Errorf("the default run does not measure %q", row.title)
+				if row.peerStep != "" && len(measured("", 1).of(newRow("", row.peerStep, rate), &system{name: "cleat"})) == 0 {
+					t.Errorf("the default run does not measure the peers of %q", row.title)
 				}
 			}
 		}
+	}
+	if got := read("docs/benchmarks.md").section("method"); got != "- cleat 98.0 was measured here.\n" {
+		t.Errorf("the method is %q", got)
+	}
+}
+
+func TestPublishingSomeTablesKeepsTheOthersTrue(t *testing.T) {
+	root, read := copyManual(t)
+	if err := measured("", roundsMin).publish(root, setup{"cleat 98.0", "here"}); err != nil {
+		t.Fatal(err)
+	}
+	before := read("docs/benchmarks.md")
+	if measured("", roundsMin-1).publish(root, setup{"cleat 99.0", "here"}) == nil {
+		t.Error("four rounds were published")
+	}
+	if measured("^concurrent$", roundsMin).publish(root, setup{"cleat 98.0", "there"}) == nil {
+		t.Error("tables of one version are from two machines")
+	}
+	if read("docs/benchmarks.md").text != before.text {
+		t.Fatal("a refusal changed the page")
+	}
+	// The workload "put" fills only some rows of its tables.
+	if err := measured("^(concurrent|put)$", 7).publish(root, setup{"cleat 99.0", "there"}); err != nil {
+		t.Fatal(err)
+	}
+	after := read("docs/benchmarks.md")
+	for _, table := range tables {
+		if changed := after.section(table.name) != before.section(table.name); changed != (table.name == "concurrent") {
+			t.Errorf("table %s changed: %v", table.name, changed)
+		}
+	}
+	if got := after.section("concurrent"); !strings.HasPrefix(got, "| 7 rounds | cleat 99.0 |") {
+		t.Errorf("the new table is %q", got)
+	}
+	if got := after.section("method"); got != "- cleat 99.0 was measured there.\n- cleat 98.0 was measured here.\n" {
+		t.Errorf("the method is %q", got)
+	}
+}
+
+func TestRecommendedSettingsAreThoseOfInit(t *testing.T) {
+	text, err := os.ReadFile("../internal/cli/setup/templates/cleat.conf.tmpl")
+	if err != nil || !strings.Contains(string(text), initBuckets) || !strings.Contains(string(text), "exclusive_grants: true") {
+		t.Errorf("cleat init no longer writes %s and exclusive_grants (%v)", initBuckets, err)
 	}
 }

@@ -91,6 +91,9 @@ func (c *cluster) start() error {
 // The load runs as appUser, and everything else as adminUser. Only a secure cluster checks them.
 const appUser, adminUser, password = "app", "admin", "bench"
 
+// initBuckets is the line of "cleat init" that sets the defaults of new buckets.
+const initBuckets = `buckets: [ { match: "*", retain: 24h, audit: true, compact_after: 24h } ]`
+
 func (c *cluster) natsConfig(i int) string {
 	var fsync, security, routeTLS string
 	if c.system.kind == natsFsync {
@@ -98,7 +101,7 @@ func (c *cluster) natsConfig(i int) string {
 	}
 	if c.workload.secure {
 		grants := ""
-		if c.system.isCleat() {
+		if c.system.isCleat() && !c.workload.ungranted {
 			grants = fmt.Sprintf(", kv: [{ bucket: %s, allow: [read, write] }]", bucket)
 		}
 		const certificate = `cert_file: "cert.pem", key_file: "key.pem", timeout: 10`
@@ -107,6 +110,9 @@ func (c *cluster) natsConfig(i int) string {
 			certificate, adminUser, password, appUser, grants)
 	}
 	config := fmt.Sprintf("server_name: n%d\nlisten: %q\njetstream { store_dir: \"n%[1]d\"%[3]s }\n%[4]s", i, c.clients[i], fsync, security)
+	if c.workload.asInit && c.system.isCleat() {
+		config += "kv { exclusive_grants: true, " + initBuckets + " }\n"
+	}
 	if c.monitors != nil {
 		config += fmt.Sprintf("http: %q\n", c.monitors[i])
 	}
@@ -124,14 +130,27 @@ func (c *cluster) natsConfig(i int) string {
 func (c *cluster) etcdArgs(i int) []string {
 	var members []string
 	for j, addr := range c.advertised {
-		members = append(members, fmt.Sprintf("n%d=http://%s", j, addr))
+		members = append(members, fmt.Sprintf("n%d=%s", j, c.url(addr)))
 	}
-	return []string{
+	args := []string{
 		"--name", fmt.Sprint("n", i), "--data-dir", fmt.Sprint("n", i),
-		"--listen-client-urls", "http://" + c.clients[i], "--advertise-client-urls", "http://" + c.clients[i],
-		"--listen-peer-urls", "http://" + c.peers[i], "--initial-advertise-peer-urls", "http://" + c.advertised[i],
+		"--listen-client-urls", c.url(c.clients[i]), "--advertise-client-urls", c.url(c.clients[i]),
+		"--listen-peer-urls", c.url(c.peers[i]), "--initial-advertise-peer-urls", c.url(c.advertised[i]),
 		"--initial-cluster", strings.Join(members, ","), "--quota-backend-bytes", "17179869184", "--log-level", "error",
 	}
+	if c.tls != nil {
+		args = append(args, "--cert-file", "cert.pem", "--key-file", "key.pem",
+			"--peer-cert-file", "cert.pem", "--peer-key-file", "key.pem", "--peer-trusted-ca-file", "cert.pem")
+	}
+	return args
+}
+
+// url returns the URL of one of etcd's addresses.
+func (c *cluster) url(addr string) string {
+	if c.tls != nil {
+		return "https://" + addr
+	}
+	return "http://" + addr
 }
 
 // serverOf returns the server of the nth client. Clients are spread over all servers, starting with the leader.
@@ -164,6 +183,14 @@ func (c *cluster) stop() {
 func (c *cluster) cpu() (sum time.Duration) {
 	for _, p := range c.servers {
 		sum += p.cpu()
+	}
+	return sum
+}
+
+// written returns the bytes that the servers have caused to be written to disk.
+func (c *cluster) written() (sum int64) {
+	for _, p := range c.servers {
+		sum += process.ProcField(p.Pid(), "io", "write_bytes")
 	}
 	return sum
 }

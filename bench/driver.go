@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -52,7 +53,8 @@ type loopSpec struct {
 	op            operation
 	conns, window int
 	size, keys    int
-	buckets       int // if not 0, the keys are spread over the buckets of addBuckets
+	buckets       int  // if not 0, the keys are spread over the buckets of addBuckets
+	official      bool // gets use nats.go instead of natsLoop; etcd has only its official client
 	seed          uint64
 }
 
@@ -66,4 +68,33 @@ type loopResult struct {
 	latency  histogram
 	refusals map[string]int // failed requests, by error text
 	err      error          // ended the loop
+}
+
+// startLanes runs a closed loop with a goroutine for each request in flight.
+func startLanes(spec loopSpec, ctl *control, request func(conn int, r random) error) (finish func() *loopResult) {
+	var (
+		running sync.WaitGroup
+		mu      sync.Mutex
+		result  = loopResult{refusals: map[string]int{}}
+	)
+	for lane := range spec.conns * spec.window {
+		running.Go(func() {
+			for r := newRandom(spec.seed, lane); !ctl.stop.Load(); {
+				start := nanos()
+				err := request(lane%spec.conns, r)
+				took := nanos() - start
+				mu.Lock()
+				if err != nil {
+					result.refusals[err.Error()]++
+				} else if ctl.done.Add(1); ctl.measuring.Load() {
+					result.latency.add(took)
+				}
+				mu.Unlock()
+			}
+		})
+	}
+	return func() *loopResult {
+		running.Wait()
+		return &result
+	}
 }

@@ -30,7 +30,7 @@ func (d *etcdDriver) connect(server int) (*clientv3.Client, error) {
 		return nil, err
 	}
 	conn.Close()
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://" + d.c.clients[server]}, Logger: zap.NewNop()})
+	c, err := clientv3.New(clientv3.Config{Endpoints: []string{d.c.url(d.c.clients[server])}, TLS: d.c.tls, Logger: zap.NewNop()})
 	if err == nil {
 		d.all = append(d.all, c)
 	}
@@ -115,33 +115,15 @@ func (d *etcdDriver) startLoop(spec loopSpec, ctl *control) (func() *loopResult,
 		}
 		clients = append(clients, c)
 	}
-	var (
-		running sync.WaitGroup
-		mu      sync.Mutex
-		result  = loopResult{refusals: map[string]int{}}
-	)
-	for lane := range spec.conns * spec.window {
-		running.Go(func() {
-			for r := newRandom(spec.seed, lane); !ctl.stop.Load(); {
-				start := nanos()
-				err := etcdRequest(context.Background(), clients[lane%spec.conns], spec.op, r.IntN(spec.keys), r.value(spec.size))
-				took := nanos() - start
-				mu.Lock()
-				if err != nil {
-					result.refusals[err.Error()]++
-				} else if ctl.done.Add(1); ctl.measuring.Load() {
-					result.latency.add(took)
-				}
-				mu.Unlock()
-			}
-		})
-	}
+	finish := startLanes(spec, ctl, func(conn int, r random) error {
+		return etcdRequest(context.Background(), clients[conn], spec.op, r.IntN(spec.keys), r.value(spec.size))
+	})
 	return func() *loopResult {
-		running.Wait()
+		result := finish()
 		for _, c := range clients {
 			_ = c.Close() // The results are complete.
 		}
-		return &result
+		return result
 	}, nil
 }
 

@@ -40,16 +40,16 @@ func fleetWorkload(clients int) *workload {
 func fleetTable() table {
 	t := table{name: "fleet"}
 	for _, r := range []row{
-		{"Idle CPU per client and second, µs", "idle", cpu, ""},
-		{"Memory, MiB", "idle", memory, ""},
-		{"Added memory per client, KiB", "idle", memoryEach, ""},
-		{"CPU per client for a change, µs", "change", cpu, ""},
-		{"Until all have a change, ms", "change", wait, ""},
-		{"The same after the leader is killed, ms", "failover", wait, ""},
+		newRow("Idle CPU per client and second, µs", "idle", cpu),
+		newRow("Memory, MiB", "idle", memory),
+		newRow("Added memory per client, KiB", "idle", memoryEach),
+		newRow("CPU per client for a change, µs", "change", cpu),
+		newRow("Until all have a change, ms", "change", wait),
+		newRow("The same after the leader is killed, ms", "failover", wait),
 	} {
 		for _, clients := range []int{smallFleet, largeFleet} {
 			title := fmt.Sprintf("%s (%s clients)", r.title, figure(float64(clients)))
-			t.rows = append(t.rows, row{title, fmt.Sprintf("fleet-%d/%s", clients, r.step), r.metric, ""})
+			t.rows = append(t.rows, newRow(title, fmt.Sprintf("fleet-%d/%s", clients, r.step), r.metric))
 		}
 	}
 	return t

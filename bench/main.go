@@ -27,7 +27,8 @@ type options struct {
 	peers        bool
 	natsServer   string
 	reuse        bool
-	table        string
+	publish      bool
+	results      string
 	profile      string
 	profiler     *profiler // nil without profile
 }
@@ -37,20 +38,21 @@ func main() {
 	var o options
 	flag.StringVar(&o.root, "root", "..", "the repository, with bin/cleat")
 	flag.StringVar(&o.data, "data", os.TempDir(), "the `directory` for the servers' data, on the disk to measure")
-	flag.IntVar(&o.rounds, "rounds", 5, "the number of rounds")
+	flag.IntVar(&o.rounds, "rounds", roundsMin, "the number of rounds")
 	flag.DurationVar(&o.length, "for", 1500*time.Millisecond, "the length of a measurement")
 	flag.DurationVar(&o.warm, "warm", 500*time.Millisecond, "the warm-up before each measurement")
 	flag.StringVar(&o.baseline, "baseline", "", "another cleat `binary`, to print the ratios to it")
-	flag.StringVar(&o.only, "only", "", "run the workloads that match this `regexp`, and leave the manual alone")
-	flag.Func("steps", "run only the steps that match this `regexp`, and leave the manual alone", func(s string) (err error) {
+	flag.StringVar(&o.only, "only", "", "run the workloads that match this `regexp`")
+	flag.Func("steps", "run only the steps that match this `regexp`", func(s string) (err error) {
 		o.steps, err = regexp.Compile(s)
 		return err
 	})
-	flag.BoolVar(&o.peers, "peers", true, "measure nats-server and etcd; without them the manual is left alone")
-	flag.StringVar(&o.natsServer, "nats-server", "", "measure this `binary` instead of building the peers, and leave the manual alone")
+	flag.BoolVar(&o.peers, "peers", true, "measure nats-server and etcd")
+	flag.StringVar(&o.natsServer, "nats-server", "", "measure this `binary` instead of building the peers")
 	flag.BoolVar(&o.reuse, "reuse", false, "run all rounds on one cluster, which is faster, but the systems do not take turns")
 	flag.StringVar(&o.profile, "profile", "", "write the CPU profile of cleat's servers to this `file`; needs -peers=false")
-	flag.StringVar(&o.table, "publish", "", "with -only, rewrite this one `table` of the manual")
+	flag.BoolVar(&o.publish, "publish", false, "rewrite the manual's tables that have all their rows, as a run of the whole suite does")
+	flag.StringVar(&o.results, "results", "", "add the samples to this `file`, and report all that it has; it must be from the same programs")
 	flag.Usage = func() {
 		flag.PrintDefaults()
 		fmt.Fprintln(os.Stderr, "Workloads (* only with -only):")
@@ -73,6 +75,9 @@ func run(o options) (err error) {
 	if o.root, err = filepath.Abs(o.root); err != nil {
 		return err
 	}
+	if o.publish && o.reuse {
+		return errors.New("-publish needs rounds in which the systems take turns, so it excludes -reuse")
+	}
 	systems, err := buildSystems(o)
 	if err != nil {
 		return err
@@ -87,7 +92,7 @@ func run(o options) (err error) {
 		}
 		defer func() { err = errors.Join(err, o.profiler.merge(o.profile), os.RemoveAll(o.profiler.dir)) }()
 	}
-	r := newResults(o, systems)
+	r := newResults(systems)
 	var failures error
 	for round := 1; round <= o.rounds; round++ {
 		for _, w := range suite {
@@ -108,14 +113,20 @@ func run(o options) (err error) {
 			}
 		}
 	}
+	if o.results != "" {
+		failures = errors.Join(failures, r.mergeFile(o.resolve(o.results)))
+	}
 	if len(r.samples) == 0 {
 		return errors.Join(errors.New("nothing was measured; -help lists the workloads"), failures)
 	}
 	fmt.Print(r.report())
-	if o.only == "" && o.steps == nil && o.peers && o.natsServer == "" {
-		err = r.publish(o.root)
-	} else if o.table != "" && failures == nil {
-		err = r.publishTable(o.root, o.table)
+	whole := o.only == "" && o.steps == nil && o.peers && o.natsServer == "" && o.rounds >= roundsMin && !o.reuse
+	if !whole && !o.publish {
+		return failures
+	}
+	with, err := describe(systems)
+	if err == nil {
+		err = r.publish(o.root, with)
 	}
 	return errors.Join(err, failures)
 }
@@ -174,4 +185,7 @@ func (o options) resolve(path string) string {
 	return filepath.Join(o.root, path)
 }
 
-const natsModule = "github.com/nats-io/nats-server/v2"
+const (
+	natsModule = "github.com/nats-io/nats-server/v2"
+	etcdModule = "go.etcd.io/etcd/server/v3"
+)

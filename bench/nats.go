@@ -16,7 +16,7 @@ import (
 
 const bucket = "bench"
 
-// natsDriver drives cleat and nats-server. Closed loops use natsLoop, and everything else the official client.
+// natsDriver drives cleat and nats-server. Most closed loops use natsLoop, and everything else the official client.
 type natsDriver struct {
 	c    *cluster
 	lead int
@@ -131,6 +131,9 @@ func (d *natsDriver) load(keys int) error {
 }
 
 func (d *natsDriver) startLoop(spec loopSpec, ctl *control) (func() *loopResult, error) {
+	if spec.official {
+		return d.startGets(spec, ctl)
+	}
 	l := &natsLoop{spec: spec, ctl: ctl, result: loopResult{refusals: map[string]int{}}}
 	for i := range spec.conns {
 		c, err := dialWire(d.c.clients[d.c.serverOf(i, d.lead)], d.c.tls)
@@ -148,6 +151,39 @@ func (d *natsDriver) startLoop(spec loopSpec, ctl *control) (func() *loopResult,
 	return func() *loopResult {
 		running.Wait()
 		return &l.result
+	}, nil
+}
+
+// startGets runs a closed loop of nats.go's KeyValue.Get.
+func (d *natsDriver) startGets(spec loopSpec, ctl *control) (func() *loopResult, error) {
+	var conns []*nats.Conn
+	closeAll := func() {
+		for _, nc := range conns {
+			nc.Close()
+		}
+	}
+	buckets := make([]jetstream.KeyValue, spec.conns)
+	for i := range buckets {
+		js, err := d.connect(d.c.serverOf(i, d.lead))
+		if err == nil {
+			conns = append(conns, js.Conn())
+			buckets[i], err = js.KeyValue(context.Background(), bucket)
+		}
+		if err != nil {
+			closeAll()
+			return nil, err
+		}
+	}
+	finish := startLanes(spec, ctl, func(conn int, r random) error {
+		entry, err := buckets[conn].Get(context.Background(), key(r.IntN(spec.keys)))
+		if err == nil && len(entry.Value()) != spec.size {
+			err = errors.New("wrong value")
+		}
+		return err
+	})
+	return func() *loopResult {
+		defer closeAll()
+		return finish()
 	}, nil
 }
 

@@ -3,60 +3,108 @@
 package main
 
 import (
+	"debug/buildinfo"
 	"errors"
 	"fmt"
 	"html"
+	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 )
 
-// publish rewrites the figures in the manual.
-func (r *results) publish(root string) error {
-	method, err := r.method(root)
+// setup says what was measured, and where.
+type setup struct {
+	cleat string // such as "cleat 0.8"; the title of cleat's column
+	rest  string // the peers and the machine
+}
+
+// publish rewrites the tables of the manual that were measured completely. The others keep their figures, and their
+// titles still name the version and the rounds that those came from.
+func (r *results) publish(root string, with setup) error {
+	manual, err := readPage(filepath.Join(root, "docs", "benchmarks.md"))
 	if err != nil {
 		return err
 	}
-	page := map[string]string{"method": method}
-	for _, t := range tables {
-		page[t.name] = r.markdown(t, r.published(), true)
+	readme, err := readPage(filepath.Join(root, "README.md"))
+	if err != nil {
+		return err
 	}
-	return errors.Join(rewrite(filepath.Join(root, "docs", "benchmarks.md"), page), r.publishReadme(root, headline), r.publishReadme(root, headlineLocks),
-		os.WriteFile(filepath.Join(root, "docs", "benchmarks.svg"), []byte(r.chart(throughput)), 0o644))
-}
-
-func (r *results) publishReadme(root string, t table) error {
-	return rewrite(filepath.Join(root, "README.md"), map[string]string{t.name: r.markdown(t, r.published(), false)})
-}
-
-// publishTable rewrites one table of the manual.
-func (r *results) publishTable(root, name string) error {
-	for _, t := range tables {
-		if text := r.markdown(t, r.published(), true); t.name == name && text != "" {
-			err := rewrite(filepath.Join(root, "docs", "benchmarks.md"), map[string]string{name: text})
-			if err == nil && name == headlineLocks.name {
-				err = r.publishReadme(root, headlineLocks)
+	var kept strings.Builder
+	rewritten := 0
+	for p, all := range map[*page][]table{manual: tables, readme: {headline, headlineLocks}} {
+		for _, t := range all {
+			if !r.complete(t) {
+				log.Printf("%s: table %s is left alone, because it lacks rows with %d rounds", filepath.Base(p.path), t.name, roundsMin)
+				kept.WriteString(p.section(t.name))
+				continue
 			}
-			return err
+			p.replace(t.name, r.markdown(t, r.published(), with.cleat))
+			rewritten++
 		}
 	}
-	return fmt.Errorf("-publish: no table %q was measured", name)
+	if rewritten == 0 {
+		return errors.New("no table can be published")
+	}
+	method, err := with.method(manual.section("method"), kept.String())
+	if err != nil {
+		return err
+	}
+	if manual.replace("method", method); manual.err != nil || readme.err != nil {
+		return errors.Join(manual.err, readme.err)
+	}
+	if r.complete(throughput) {
+		err = os.WriteFile(filepath.Join(root, "docs", "benchmarks.svg"), []byte(r.chart(throughput)), 0o644)
+	}
+	return errors.Join(err, manual.write(), readme.write())
 }
 
-func (r *results) method(root string) (string, error) {
-	list := exec.Command("go", "list", "-m", "-f", "{{.Version}}", natsModule, "go.etcd.io/etcd/server/v3")
-	list.Dir = filepath.Join(root, "bench")
-	out, err := list.Output()
-	if err != nil {
-		return "", fmt.Errorf("list the peers' versions: %w", err)
+// method returns one line for this setup, followed by the old lines of the versions that the kept tables show.
+func (s setup) method(old, kept string) (string, error) {
+	const verb = " was measured "
+	own := "- " + s.cleat + verb + s.rest + ".\n"
+	lines := own
+	for line := range strings.Lines(old) {
+		version, _, _ := strings.Cut(strings.TrimPrefix(line, "- "), verb)
+		switch {
+		case line == own || !strings.Contains(kept, "| "+version+" |"):
+		case version == s.cleat:
+			return "", fmt.Errorf("other tables of %s are from another setup, so measure those again too:\n%s%s", version, line, own)
+		default:
+			lines += line
+		}
 	}
-	versions := strings.Fields(strings.ReplaceAll(string(out), "v", ""))
-	own, err := exec.Command(filepath.Join(root, "bin", "cleat"), "version").Output()
+	return lines, nil
+}
+
+// describe reads the versions from the programs that were measured.
+func describe(systems []*system) (setup, error) {
+	own, err := exec.Command(systems[0].command[0], "version").Output()
 	if err != nil {
-		return "", fmt.Errorf("read cleat's version: %w", err)
+		return setup{}, fmt.Errorf("read cleat's version: %w", err)
+	}
+	var versions []string
+	for _, s := range systems {
+		module := map[kind]string{natsDefault: natsModule, etcd: etcdModule}[s.kind]
+		if module == "" {
+			continue
+		}
+		info, err := buildinfo.ReadFile(s.command[0])
+		if err != nil {
+			return setup{}, fmt.Errorf("read the version of %s: %w", s.name, err)
+		}
+		for _, m := range append(info.Deps, &info.Main) {
+			if m.Path == module {
+				versions = append(versions, s.name+" "+strings.TrimPrefix(m.Version, "v"))
+			}
+		}
+	}
+	if len(versions) == 0 {
+		return setup{}, errors.New("figures are published only beside those of a peer")
 	}
 	model := runtime.GOARCH
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
@@ -64,28 +112,43 @@ func (r *results) method(root string) (string, error) {
 			model = string(m[1])
 		}
 	}
-	return fmt.Sprintf("The figures compare cleat %s with nats-server %s and etcd %s. All servers and clients shared %d CPUs (%s)\n"+
-		"and one disk. Each figure is the median of %d rounds of %s, with their range in parentheses.\n",
-		regexp.MustCompile(`\d+\.\d+`).Find(own), versions[0], versions[1], runtime.NumCPU(), model, r.rounds, r.length), nil
+	return setup{
+		cleat: "cleat " + string(regexp.MustCompile(`\d+\.\d+`).Find(own)),
+		rest:  fmt.Sprintf("beside %s, on %d CPUs (%s)", strings.Join(versions, " and "), runtime.NumCPU(), model),
+	}, nil
 }
 
-// rewrite replaces the text between <!-- bench:NAME --> and <!-- /bench:NAME --> for each name.
-func rewrite(path string, sections map[string]string) error {
+// page is a Markdown file with sections between <!-- bench:NAME --> and <!-- /bench:NAME -->.
+type page struct {
+	path, text string
+	err        error // a section is missing
+}
+
+func readPage(path string) (*page, error) {
 	text, err := os.ReadFile(path)
-	if err != nil {
-		return err
+	return &page{path: path, text: string(text)}, err
+}
+
+func (p *page) write() error { return os.WriteFile(p.path, []byte(p.text), 0o644) }
+
+func (p *page) bounds(name string) (from, to int) {
+	begin := "<!-- bench:" + name + " -->\n"
+	from, to = strings.Index(p.text, begin), strings.Index(p.text, "<!-- /bench:"+name+" -->")
+	if from < 0 || to < from {
+		p.err = fmt.Errorf("%s has no markers for %s", p.path, name)
+		return 0, 0
 	}
-	page := string(text)
-	for name, content := range sections {
-		begin, end := "<!-- bench:"+name+" -->\n", "<!-- /bench:"+name+" -->"
-		before, rest, _ := strings.Cut(page, begin)
-		_, after, ok := strings.Cut(rest, end)
-		if !ok {
-			return fmt.Errorf("%s has no markers for %s", path, name)
-		}
-		page = before + begin + content + end + after
-	}
-	return os.WriteFile(path, []byte(page), 0o644)
+	return from + len(begin), to
+}
+
+func (p *page) section(name string) string {
+	from, to := p.bounds(name)
+	return p.text[from:to]
+}
+
+func (p *page) replace(name, content string) {
+	from, to := p.bounds(name)
+	p.text = p.text[:from] + content + p.text[to:]
 }
 
 // The chart follows the reader's color scheme, and has its own background so that it is legible on any page.
@@ -103,18 +166,23 @@ func (r *results) chart(t table) string {
 	b.WriteString(`<rect class="paper" width="100%" height="100%"/>` + "\n")
 	for i, row := range t.rows {
 		fmt.Fprintf(&b, `<g transform="translate(%d,%d)"><text class="title" x="16" y="24">%s</text>`+"\n", i%2*panelWidth, i/2*panelHeight, html.EscapeString(row.title))
-		best, _ := r.best(row, r.published())
+		var medians []float64
+		for _, s := range r.published() {
+			if samples := r.of(row, s); len(samples) > 0 {
+				medians = append(medians, samples.median())
+			}
+		}
 		for j, s := range r.published() {
 			samples := r.of(row, s)
 			if len(samples) == 0 {
 				continue
 			}
-			class, y, width := "peer", 34+18*j, barMax*median(samples)/median(r.of(row, best))
+			class, y, width := "peer", 34+18*j, barMax*samples.median()/slices.Max(medians)
 			if s.kind == cleat {
 				class = "cleat"
 			}
 			fmt.Fprintf(&b, `<text x="16" y="%d">%s</text><rect class="%s" x="%d" y="%d" width="%.0f" height="14"/><text x="%.0f" y="%[1]d">%[8]s</text>`+"\n",
-				y+11, html.EscapeString(s.name), class, barLeft, y, width, barLeft+width+6, figure(median(samples)))
+				y+11, html.EscapeString(s.name), class, barLeft, y, width, barLeft+width+6, figure(samples.median()))
 		}
 		b.WriteString("</g>\n")
 	}

@@ -3,40 +3,118 @@
 package main
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
+	"io/fs"
+	"maps"
 	"math"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 )
 
+// roundsMin is the number of rounds that a figure needs to be published, or to name a winner. Two equal systems agree on
+// a winner in one of four runs of three rounds, but in only one of sixteen runs of five.
+const roundsMin = 5
+
 // results holds one sample per round of every metric.
 type results struct {
-	options
 	systems []*system
-	samples map[series][]float64
+	samples map[string]rounds // by seriesName
 }
 
-type series struct {
-	step   string
-	kind   kind
-	metric metric
+// rounds maps the number of a round to its sample. A round that failed is missing.
+type rounds map[int]float64
+
+func seriesName(step string, s *system, m metric) string {
+	return fmt.Sprint(step, "/", s.name, "/", m)
 }
 
-func newResults(o options, systems []*system) *results {
-	return &results{o, systems, map[series][]float64{}}
-}
+func newResults(systems []*system) *results { return &results{systems, map[string]rounds{}} }
 
-func (r *results) add(step string, s *system, m metrics) {
+func (r *results) add(step string, s *system, round int, m metrics) {
 	for name, v := range m {
-		at := series{step, s.kind, name}
-		r.samples[at] = append(r.samples[at], v)
+		at := seriesName(step, s, name)
+		if r.samples[at] == nil {
+			r.samples[at] = rounds{}
+		}
+		r.samples[at][round] = v
 	}
 }
 
-// of returns a system's samples for a row, in ascending order.
-func (r *results) of(row row, s *system) []float64 {
-	return slices.Sorted(slices.Values(r.samples[series{row.stepOf(s), s.kind, row.metric}]))
+// mergeFile adds the steps of earlier runs from a file, if it exists, and saves the result there. A step that was
+// measured again is replaced for all systems, because only samples of one run can be compared.
+func (r *results) mergeFile(path string) error {
+	var earlier map[string]rounds
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(text, &earlier)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read the results in %s: %w", path, err)
+	}
+	stepOf := func(series string) string {
+		parts := strings.SplitN(series, "/", 3)
+		return strings.Join(parts[:len(parts)-1], "/")
+	}
+	again := map[string]bool{}
+	for series := range r.samples {
+		again[stepOf(series)] = true
+	}
+	maps.DeleteFunc(earlier, func(series string, _ rounds) bool { return again[stepOf(series)] })
+	maps.Copy(r.samples, earlier)
+	if text, err = json.Marshal(r.samples); err != nil {
+		return err
+	}
+	return os.WriteFile(path, text, 0o644)
+}
+
+// of returns a system's samples for a row.
+func (r *results) of(row row, s *system) rounds {
+	samples := r.samples[seriesName(row.stepOf(s), s, row.metric)]
+	if row.per != "" {
+		return samples.over(r.samples[seriesName(row.per, s, row.metric)])
+	}
+	return samples
+}
+
+// over divides the samples by those of the same rounds. The machine's speed varies far more between rounds than within
+// one, so these ratios are steadier than the samples.
+func (a rounds) over(b rounds) rounds {
+	ratios := rounds{}
+	for round, v := range a {
+		if b[round] != 0 {
+			ratios[round] = v / b[round]
+		}
+	}
+	return ratios
+}
+
+// beats reports whether a is better than b in every round that they share, and they share enough.
+func (a rounds) beats(b rounds, m metric) bool {
+	shared := 0
+	for round, ours := range a {
+		theirs, ok := b[round]
+		if !ok {
+			continue
+		}
+		if shared++; figure(ours) == figure(theirs) || (ours > theirs) != (m == rate) {
+			return false
+		}
+	}
+	return shared >= roundsMin
+}
+
+func (a rounds) sorted() []float64 { return slices.Sorted(maps.Values(a)) }
+
+func (a rounds) median() float64 { return median(a.sorted()) }
+
+// spread renders the range of the samples.
+func (a rounds) spread() string {
+	all := a.sorted()
+	return fmt.Sprintf("(%s–%s)", figure(all[0]), figure(all[len(all)-1]))
 }
 
 func median(sorted []float64) float64 {
@@ -48,68 +126,67 @@ func (r *results) published() []*system {
 	return slices.DeleteFunc(slices.Clone(r.systems), func(s *system) bool { return s.kind == baseline })
 }
 
-// markdown renders the rows that were measured, with the best median of each in bold.
-func (r *results) markdown(t table, systems []*system, spread bool) string {
+// complete reports whether every row of a table was measured often enough to be published.
+func (r *results) complete(t table) bool {
+	return !slices.ContainsFunc(t.rows, func(row row) bool { return len(r.of(row, r.systems[0])) < roundsMin })
+}
+
+// markdown renders the rows that were measured. The first system is cleat, whose column has the given title.
+func (r *results) markdown(t table, systems []*system, title string) string {
+	most := 0
 	systems = slices.DeleteFunc(slices.Clone(systems), func(s *system) bool {
-		return !slices.ContainsFunc(t.rows, func(row row) bool { return len(r.of(row, s)) > 0 })
+		samples := 0
+		for _, row := range t.rows {
+			samples = max(samples, len(r.of(row, s)))
+		}
+		most = max(most, samples)
+		return samples == 0 && s.kind != cleat
 	})
-	if len(systems) == 0 {
+	if most == 0 {
 		return ""
 	}
 	var b strings.Builder
-	b.WriteString("| |")
-	for _, s := range systems {
+	fmt.Fprintf(&b, "| %d rounds | %s |", most, title)
+	for _, s := range systems[1:] {
 		b.WriteString(" " + s.name + " |")
 	}
 	b.WriteString("\n|---|" + strings.Repeat("--:|", len(systems)) + "\n")
 	for _, row := range t.rows {
-		best, measured := r.best(row, systems)
-		if measured == 0 {
+		measured := slices.DeleteFunc(slices.Clone(systems), func(s *system) bool { return len(r.of(row, s)) == 0 })
+		if len(measured) == 0 {
 			continue
 		}
 		b.WriteString("| " + row.title + " |")
 		for _, s := range systems {
-			if row.skipped(s) {
-				b.WriteString(" not measured |")
-				continue
-			}
-			b.WriteString(" " + r.cell(r.of(row, s), measured > 1 && r.ties(row, s, best), spread) + " |")
+			b.WriteString(" " + r.cell(row, s, measured, most) + " |")
 		}
 		b.WriteString("\n")
 	}
 	return b.String()
 }
 
-// best returns the system with the best median in a row, and the number of systems that have one.
-func (r *results) best(row row, systems []*system) (best *system, measured int) {
-	for _, s := range systems {
-		if v := r.of(row, s); len(v) > 0 {
-			if measured++; best == nil || (median(v) > median(r.of(row, best))) == (row.metric == rate) {
-				best = s
-			}
-		}
-	}
-	return best, measured
-}
-
-// ties reports whether a system shows the same figure as the best one.
-func (r *results) ties(row row, s, best *system) bool {
-	return len(r.of(row, s)) > 0 && figure(median(r.of(row, s))) == figure(median(r.of(row, best)))
-}
-
-func (r *results) cell(samples []float64, bold, spread bool) string {
-	if len(samples) == 0 {
+// cell renders a system's median, in bold if it beat every other measured system in every round. A rival's cell also
+// has the median and range of the ratio of cleat to it. Without a ratio, the range is that of the samples.
+func (r *results) cell(row row, s *system, measured []*system, expected int) string {
+	samples := r.of(row, s)
+	switch {
+	case row.skipped(s):
+		return "not measured"
+	case len(samples) == 0:
 		return "failed"
 	}
-	text := figure(median(samples))
-	if bold {
+	text := figure(samples.median())
+	undefeated := func(rival *system) bool { return rival != s && !samples.beats(r.of(row, rival), row.metric) }
+	if len(measured) > 1 && !slices.ContainsFunc(measured, undefeated) {
 		text = "**" + text + "**"
 	}
-	if spread {
-		text += fmt.Sprintf(" (%s–%s)", figure(samples[0]), figure(samples[len(samples)-1]))
+	if ratios := r.of(row, r.systems[0]).over(samples); s.kind != cleat && len(ratios) > 0 {
+		text += "; " + figure(ratios.median()) + "× " + ratios.spread()
+	} else if s.kind != cleat || len(measured) == 1 {
+		text += " " + samples.spread()
 	}
-	if len(samples) < r.rounds {
-		text += fmt.Sprintf(", %d of %d rounds", len(samples), r.rounds)
+	if len(samples) < expected {
+		text += fmt.Sprintf(", %d of %d rounds", len(samples), expected)
 	}
 	return text
 }
@@ -124,25 +201,12 @@ func figure(v float64) string {
 	return text
 }
 
-// report renders everything for the terminal, with the ratios of cleat's medians to those of the other systems.
+// report renders everything for the terminal.
 func (r *results) report() string {
 	var b strings.Builder
-	for _, t := range append(slices.Clone(tables), development) {
-		text := r.markdown(t, r.systems, true)
-		if text == "" {
-			continue
-		}
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n", t.name, text)
-		for _, row := range t.rows {
-			var ratios []string
-			for _, s := range r.systems[1:] {
-				if ours, theirs := r.of(row, r.systems[0]), r.of(row, s); len(ours) > 0 && len(theirs) > 0 && median(theirs) != 0 {
-					ratios = append(ratios, fmt.Sprintf("%.2fx %s", median(ours)/median(theirs), s.name))
-				}
-			}
-			if len(ratios) > 0 {
-				fmt.Fprintf(&b, "- %s: %s\n", row.title, strings.Join(ratios, ", "))
-			}
+	for _, t := range append(slices.Clone(tables), development, sizes) {
+		if text := r.markdown(t, r.systems, "cleat"); text != "" {
+			fmt.Fprintf(&b, "\n## %s\n\n%s", t.name, text)
 		}
 	}
 	return b.String()
