@@ -307,8 +307,10 @@ func (s *spillStep) apply() error {
 		if out.b.size += int64(len(out.buf)); t.block(out.b.number) == nil {
 			t.blocks = t.with(out.b)
 		}
-		t.written += int64(len(out.buf))
 	}
+	// The values were counted when they were set. Counting them again would make checkpoints more frequent, and each one
+	// writes the pending values to the index file and makes the next commits copy the index.
+	t.written += int64(len(s.out[pageBlock].buf))
 	for _, out := range s.out {
 		if n := int64(len(out.buf)); n > 0 && out.b.size == n {
 			t.use(out.b, n-blockHeaderBytes)
