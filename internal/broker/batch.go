@@ -26,6 +26,8 @@ type Batch struct {
 
 	routed []func(sole bool) // see AfterRouting
 
+	deferred Deferred // see Defer
+
 	throttle throttle // see WorkQueue
 
 	lookups uint64 // since the last Flush, which keeps the shared counter off the path of each message
@@ -45,6 +47,7 @@ type frame struct {
 // Flush writes what the collected clients were sent to their sockets, in this goroutine and
 // without blocking. What a socket does not take is left to the writer of its connection.
 func (o *Batch) Flush() {
+	o.Defer(nil)
 	if o.lookups > 0 {
 		o.broker.counters.lookups.Add(o.lookups)
 		o.lookups = 0
@@ -56,6 +59,23 @@ func (o *Batch) Flush() {
 	}
 	o.clients = o.clients[:0]
 }
+
+// Deferred is work that an internal subscription collects from consecutive messages, because it is cheaper done together.
+type Deferred interface {
+	// Start runs on the batch's goroutine, and must not block or use the batch.
+	Start()
+}
+
+// Defer makes the next Flush start d. A batch holds only one Deferred, so an earlier one is started now.
+func (o *Batch) Defer(d Deferred) {
+	earlier := o.deferred
+	if o.deferred = d; earlier != nil {
+		earlier.Start()
+	}
+}
+
+// Deferred returns the work that has not been started yet, or nil.
+func (o *Batch) Deferred() Deferred { return o.deferred }
 
 // Backlog is the largest number of bytes that the last Flush left unsent at any one client. A loop
 // that delivers much should pause while it is high, lest the client be cut off as too slow.

@@ -3,6 +3,7 @@ package server
 import (
 	"bytes"
 	"math/rand/v2"
+	"unsafe"
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
@@ -104,7 +105,7 @@ func (c *conn) route(op *wire.Op, t *msgtrace.Trace) {
 		c.refused("Publish Violation - Subject", string(op.Subject), "")
 		return
 	}
-	if c.connect.Pedantic && !subject.ValidLiteral(string(op.Subject)) {
+	if c.connect.Pedantic && !subject.ValidLiteral(unsafe.String(unsafe.SliceData(op.Subject), len(op.Subject))) {
 		c.client.SendErr(&c.batch, errPublishSubject.Error())
 	}
 	if c.connect.Verbose {

@@ -45,6 +45,25 @@ func (s *Stream) Last(filter string) (m storage.Message, ok bool, err error) {
 	}
 }
 
+// LastInBurst is Last for a literal subject that is one of many being read; see storage.BurstReader.
+func (s *Stream) LastInBurst(subj string) (m storage.Message, ok bool, err error) {
+	engine, ok := s.engine.(storage.BurstReader)
+	if !ok {
+		return s.Last(subj)
+	}
+	if m, ok, err = found(engine.LoadNewest(subj)); !ok && err == nil {
+		err = s.engine.Err()
+	}
+	return m, ok, err
+}
+
+// PrefetchKeys speeds up the next lookups of up to storage.PrefetchMax literal subjects.
+func (s *Stream) PrefetchKeys(subjects [][]byte) {
+	if engine, ok := s.engine.(storage.BurstReader); ok {
+		engine.Prefetch(subjects)
+	}
+}
+
 // Next returns the first message at or above from whose subject matches the filter.
 func (s *Stream) Next(filter string, from uint64) (m storage.Message, ok bool, err error) {
 	return s.NextOf(FilterList(filter), from)

@@ -20,6 +20,7 @@ const (
 type job struct {
 	run   func(*broker.Batch)
 	bytes int
+	count int // how many jobs it counts as
 }
 
 // Queue is a bounded job queue for work that must not block a connection's reader or a shard. It starts workers on
@@ -31,7 +32,7 @@ type Queue struct {
 	mu                    sync.Mutex
 	wake                  sync.Cond
 	queue                 []job
-	head, bytes           int
+	head, count, bytes    int
 	workers, idle, paused int
 	state                 queueState
 }
@@ -59,13 +60,16 @@ func (q *Queue) end(to queueState) {
 
 // Do queues a job, and reports whether the queue had room for it. bytes is the memory that the job holds while it
 // waits.
-func (q *Queue) Do(bytes int, run func(*broker.Batch)) bool {
+func (q *Queue) Do(bytes int, run func(*broker.Batch)) bool { return q.DoMany(1, bytes, run) }
+
+// DoMany is Do for a job that answers several requests, and counts as that many jobs.
+func (q *Queue) DoMany(count, bytes int, run func(*broker.Batch)) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if waiting := len(q.queue) - q.head; waiting >= jobsMax || waiting > 0 && q.bytes+bytes > jobBytesMax {
+	if q.count+count > jobsMax || q.count > 0 && q.bytes+bytes > jobBytesMax {
 		return false
 	}
-	q.queue, q.bytes = append(q.queue, job{run, bytes}), q.bytes+bytes
+	q.queue, q.count, q.bytes = append(q.queue, job{run, bytes, count}), q.count+count, q.bytes+bytes
 	q.callWorker()
 	return true
 }
@@ -74,7 +78,7 @@ func (q *Queue) Do(bytes int, run func(*broker.Batch)) bool {
 func (q *Queue) Len() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.queue) - q.head
+	return q.count
 }
 
 // callWorker wakes or starts a worker. The caller holds mu.
@@ -116,12 +120,12 @@ func (q *Queue) Pause(d time.Duration) bool {
 func (q *Queue) work() {
 	var out broker.Batch
 	for unflushed := 0; ; {
-		run, retire := q.next(unflushed == 0)
-		if run != nil {
-			q.run(run, &out)
-			unflushed++
+		j, retire := q.next(unflushed == 0)
+		if j.run != nil {
+			q.run(j.run, &out)
+			unflushed += j.count
 		}
-		if run == nil || unflushed == jobsFlushedBy {
+		if j.run == nil || unflushed >= jobsFlushedBy {
 			out.Flush()
 			unflushed = 0
 		}
@@ -137,38 +141,38 @@ func (q *Queue) run(job func(*broker.Batch), out *broker.Batch) {
 }
 
 // next takes a job, waiting for one if wait is set. retire tells the worker to end.
-func (q *Queue) next(wait bool) (run func(*broker.Batch), retire bool) {
+func (q *Queue) next(wait bool) (j job, retire bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for {
 		switch {
 		case q.state == closed:
-			return nil, true
+			return job{}, true
 		case q.workers > q.allowed(): // A pause has ended.
 			if q.workers--; q.head < len(q.queue) {
 				q.callWorker()
 			}
-			return nil, true
+			return job{}, true
 		case q.head < len(q.queue):
 			return q.pop(), false
 		case q.state == draining:
 			q.workers--
-			return nil, true
+			return job{}, true
 		case !wait:
-			return nil, false
+			return job{}, false
 		}
 		q.idle++
 		q.wake.Wait()
 	}
 }
 
-func (q *Queue) pop() func(*broker.Batch) {
+func (q *Queue) pop() job {
 	first := q.queue[q.head]
-	q.queue[q.head], q.bytes = job{}, q.bytes-first.bytes
+	q.queue[q.head], q.count, q.bytes = job{}, q.count-first.count, q.bytes-first.bytes
 	if q.head++; q.head > len(q.queue)/2 {
 		n := copy(q.queue, q.queue[q.head:])
 		clear(q.queue[n:])
 		q.queue, q.head = q.queue[:n], 0
 	}
-	return first.run
+	return first
 }

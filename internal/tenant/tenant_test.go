@@ -93,3 +93,22 @@ func TestReleaseEndsEverythingOfAnAccount(t *testing.T) {
 		}
 	})
 }
+
+func TestJobCountsAsTheRequestsThatItAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		j, release := NewRegistry(nil), make(chan struct{})
+		defer j.Close()
+		q, block := &j.Get("a").Gets, func(*broker.Batch) { <-release }
+		for range q.limit {
+			q.Do(0, block)
+		}
+		synctest.Wait()
+		if !q.DoMany(jobsMax-1, 0, block) || q.DoMany(2, 0, block) || !q.Do(0, block) || q.Do(0, block) {
+			t.Errorf("the queue holds %d requests, want %d", q.Len(), jobsMax)
+		}
+		close(release)
+		if synctest.Wait(); q.Len() != 0 {
+			t.Errorf("%d requests are left", q.Len())
+		}
+	})
+}

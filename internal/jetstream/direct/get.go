@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
+	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/sys/panics"
@@ -49,6 +50,8 @@ type get struct {
 	err    error // of the read index
 	stale  bool  // none is needed
 	retry  bool  // the key's TTL had run out, and the get is repeated after its expiry was decided
+
+	inBurst bool // it shares its read index and its job with other gets
 
 	// met decides which of two goroutines completes the get. The goroutine that received the request sets it before
 	// returning, and the ReadIndex callback sets it when it runs. The one that finds it already set completes the get.
@@ -90,6 +93,9 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 	case g.stale:
 	case bounce != nil && d.stream.Leader() == 0: // Another replica may know a leader.
 		g.refuse()
+		return
+	case q.request == nil && bounce == nil && !q.scans() && d.mayJoinBurst(m):
+		d.joinBurst(g, m.Out)
 		return
 	case q.request == nil:
 		if d.stream.ReadKey(q.last, g.onIndex); !g.met.Swap(true) {
@@ -144,7 +150,7 @@ func (g *get) finish(out *broker.Batch) {
 	case g.err != nil:
 		g.unavailable()
 	case g.request == nil:
-		msg, ok, err := s.Last(g.last)
+		msg, ok, err := g.newest(s)
 		if ok && !g.retry && g.d.stream.Expired(s, &msg) {
 			if !g.stale {
 				g.retry = true
@@ -168,6 +174,13 @@ func (g *get) finish(out *broker.Batch) {
 		g.one(&msg, ok, err, g.noHeaders)
 	}
 	g.release()
+}
+
+func (g *get) newest(s *stream.Stream) (storage.Message, bool, error) {
+	if g.inBurst {
+		return s.LastInBurst(g.last)
+	}
+	return s.Last(g.last)
 }
 
 // passOn sends the get to another server, because the local replica is gone or has stopped.

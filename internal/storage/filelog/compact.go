@@ -77,6 +77,7 @@ func (e *Engine) Compact() (more bool, err error) {
 	if err := e.dir.failed(); err != nil {
 		return false, err
 	}
+	e.burst.age()
 	if more, err = e.compactPaged(); err != nil {
 		return false, err
 	}

@@ -42,6 +42,7 @@ type Engine struct {
 	onClose func()
 
 	tailShare tailShare
+	burst     burstCache
 
 	durable atomic.Pointer[storage.Applied]
 	dirty   atomic.Int64
@@ -154,7 +155,7 @@ const (
 
 func newEngine(d *dir, opts storage.Options, t tuning) *Engine {
 	e := &Engine{dir: d, opts: opts, tuning: t, report: func(string) {}, onClose: func() {}}
-	e.tailShare.engines = new(atomic.Int64)
+	e.tailShare.engines, e.burst.all = new(atomic.Int64), new(atomic.Int64)
 	if opts.Compress {
 		e.scratch = make([]byte, 1<<10)
 	}
@@ -322,6 +323,7 @@ func (e *Engine) Close() error {
 		b.release()
 	}
 	e.tailShare.release()
+	e.burst.close()
 	e.dir.release()
 	e.onClose()
 	return nil

@@ -20,6 +20,7 @@ type Store struct {
 	tuning tuning
 	report func(string)
 	tails  atomic.Int64 // see tailShare
+	bursts atomic.Int64 // see burstCache
 
 	mu struct {
 		sync.Mutex
@@ -79,7 +80,7 @@ func (s *Store) Open(name string, opts storage.Options) (storage.Engine, error) 
 		return nil, err
 	}
 	e := newEngine(newDir(s.fs, s.root, name), opts, s.tuning)
-	e.report, e.tailShare.engines = s.report, &s.tails
+	e.report, e.tailShare.engines, e.burst.all = s.report, &s.tails, &s.bursts
 	e.onClose = func() { s.unclaim(name) }
 	if err := e.open(); err != nil {
 		s.unclaim(name)

@@ -18,6 +18,18 @@ func (x *Index) Subject(subject string) (storage.SubjectState, bool) {
 	return l.state(i), true
 }
 
+// Newest returns the entry of a literal subject's newest message.
+func (x *Index) Newest(subject string) (Entry, bool) {
+	st, ok := x.Subject(subject)
+	if !ok {
+		return Entry{}, false
+	}
+	l, i, _ := x.seqs.find(st.Last)
+	e := l.entry(i)
+	e.Subject = subject
+	return e, true
+}
+
 // Subjects calls fn for the subjects that match.
 func (x *Index) Subjects(filters []string, after string, fn func(string, storage.SubjectState) bool) {
 	w := search.Walk(filters, after, x.SubjectCursor)
