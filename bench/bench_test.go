@@ -139,7 +139,7 @@ func TestEveryRowIsMeasuredAndHasAPlace(t *testing.T) {
 	if err := measured("", roundsMin).publish(root, setup{"cleat 98.0", "here"}); err != nil {
 		t.Fatal(err)
 	}
-	for name, all := range map[string][]table{"docs/benchmarks.md": tables, "README.md": {headline, headlineLocks}} {
+	for name, all := range map[string][]table{"docs/benchmarks.md": tables, "README.md": {headline}} {
 		for _, table := range all {
 			if !strings.HasPrefix(read(name).section(table.name), "| 5 rounds | cleat 98.0 |") {
 				t.Errorf("%s: the default run does not replace %s", name, table.name)

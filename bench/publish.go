@@ -36,7 +36,7 @@ func (r *results) publish(root string, with setup) error {
 	}
 	var kept strings.Builder
 	rewritten := 0
-	for p, all := range map[*page][]table{manual: tables, readme: {headline, headlineLocks}} {
+	for p, all := range map[*page][]table{manual: tables, readme: {headline}} {
 		for _, t := range all {
 			if !r.complete(t) {
 				log.Printf("%s: table %s is left alone, because it lacks rows with %d rounds", filepath.Base(p.path), t.name, roundsMin)
