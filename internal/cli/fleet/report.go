@@ -14,7 +14,7 @@ import (
 // State is how far an export has come with a version.
 type State string
 
-// Hosts report the first three states. A Rollout adds the others.
+// Hosts report the first three states, and Pending before their first outcome. A Rollout adds the rest.
 const (
 	Applied      State = "applied"
 	CheckFailed  State = "check failed"  // the version was not installed

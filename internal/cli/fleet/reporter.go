@@ -22,6 +22,9 @@ const (
 
 	// A host may be unable to read its report, so it asks this often whether the bucket was recreated, restored or purged.
 	epochInterval = 15 * time.Second
+
+	// An export without an outcome announces itself after this long. Most have one by then, and so write only once.
+	announceAfter = 500 * time.Millisecond
 )
 
 // Reporter keeps the report of one export current, in the background.
@@ -37,10 +40,11 @@ type Reporter struct {
 	running sync.WaitGroup
 
 	// These belong to run.
-	stored   []byte // nil if unknown
-	epoch    string // of the bucket that has stored
-	revision uint64 // of the last confirmed write
-	failing  bool
+	stored    []byte // nil if unknown
+	epoch     string // of the bucket that has stored
+	revision  uint64 // of the last confirmed write
+	failing   bool
+	announced bool
 }
 
 // StartReporter starts a Reporter, which the caller must close. notify receives its failures.
@@ -74,7 +78,7 @@ func (r *Reporter) Close() {
 
 func (r *Reporter) run(ctx context.Context) {
 	wake, pause := r.wake, time.Duration(0)
-	for due := time.After(epochInterval); ; {
+	for due := time.After(announceAfter); ; {
 		select {
 		case _, open := <-wake:
 			if !open {
@@ -104,7 +108,10 @@ func (r *Reporter) run(ctx context.Context) {
 func (r *Reporter) store(ctx context.Context, closing bool) error {
 	outcome := r.latest.Load()
 	if outcome == nil {
-		return nil
+		if closing || r.announced {
+			return nil
+		}
+		return r.announce(ctx)
 	}
 	value, err := json.Marshal(report{r.export, *outcome})
 	if err != nil || closing && bytes.Equal(value, r.stored) {
@@ -140,6 +147,27 @@ func (r *Reporter) store(ctx context.Context, closing bool) error {
 		r.stored, r.revision = value, revision
 	}
 	return err
+}
+
+// announce makes a rollout wait for an export that has no outcome yet, because its key is missing or its first check is
+// slow. It never replaces a report.
+func (r *Reporter) announce(ctx context.Context) error {
+	value, err := json.Marshal(report{r.export, Outcome{State: Pending}})
+	if err != nil {
+		return err
+	}
+	if !r.js.Conn().IsConnected() {
+		return nats.ErrDisconnected
+	}
+	b, err := natskv.Open(ctx, r.js, r.bucket)
+	if err == nil {
+		_, err = b.Write(ctx, &natskv.Entry{Key: r.export.key(), Value: value}, new(uint64))
+	}
+	if err != nil && !natskv.WrongRevision(err) {
+		return err
+	}
+	r.announced = true
+	return nil
 }
 
 // log tells the user when reports start to fail, and when they work again.

@@ -170,6 +170,9 @@ func newRow(rep report, entry jetstream.KeyValueEntry, reached bool) Row {
 	if !reached {
 		row.State = Pending
 	}
+	if rep.State == Pending { // The host has no outcome yet.
+		row.Revision = nil
+	}
 	if rep.Error != "" {
 		row.Error = &rep.Error
 	}

@@ -113,6 +113,15 @@ func (s *site) expect(r *Rollout, want string, code int) {
 	})
 }
 
+func TestHostIsAwaitedBeforeItsFirstOutcome(t *testing.T) {
+	s := newSite(t)
+	slow := StartReporter(s.connect(), "R", Export{"slow", "/file", "B", "app.>"}, func(string) {})
+	defer slow.Close()
+	s.put("app.a", "1")
+	s.host("fast")
+	s.expect(s.rollout(), "fast applied, slow pending", cli.ExitUnavailable)
+}
+
 func TestSilentHostIsNeverDone(t *testing.T) {
 	compact := func(s *site) { s.must(s.keys.PurgeDeletes(s.ctx, jetstream.DeleteMarkersOlderThan(-1))) }
 	for name, change := range map[string]func(*site){
@@ -243,6 +252,7 @@ func TestEachHostWritesOnceForAChange(t *testing.T) {
 		names = append(names, fmt.Sprint("host", i))
 		s.host(names[i])
 	}
+	var first uint64 // A host that starts slowly also announces itself.
 	expectWrites := func(changes int) {
 		t.Helper()
 		began := time.Now()
@@ -251,8 +261,11 @@ func TestEachHostWritesOnceForAChange(t *testing.T) {
 		b, err := natskv.Open(s.ctx, s.JS, "R")
 		s.must(err)
 		t.Logf("%d hosts, %d versions: %d writes; waited %s", hosts, changes, b.Info.State.LastSeq, time.Since(began))
-		if b.Info.State.LastSeq != uint64(changes*hosts) {
-			t.Errorf("want %d writes", changes*hosts)
+		if changes == 1 {
+			first = min(b.Info.State.LastSeq, uint64(2*hosts))
+		}
+		if want := first + uint64((changes-1)*hosts); b.Info.State.LastSeq != want {
+			t.Errorf("want %d writes", want)
 		}
 	}
 	expectWrites(1)
