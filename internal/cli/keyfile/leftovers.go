@@ -162,6 +162,8 @@ func mergeLeftovers(key string, file, stored *node, leftovers Keys) *node {
 	for _, v := range pairItems(file, stored) {
 		if item := mergeLeftovers(Join(key, v.segment), v.now, v.then, leftovers); item != nil {
 			merged.Items = append(merged.Items, item)
+		} else if !v.then.hasKeys() { // The file sets only a part of this mapping, so its nulls and empty lists stay too.
+			merged.Items = append(merged.Items, v.then)
 		}
 	}
 	return &merged

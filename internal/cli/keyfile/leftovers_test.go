@@ -83,6 +83,17 @@ func TestImportOverlaysOrIsRefused(t *testing.T) {
 	}
 }
 
+func TestPartialImportKeepsMembersWithoutKeys(t *testing.T) {
+	o := Options{Format: YAML, Nested: true, FlattenNew: true}
+	old, _ := Read([]byte("k: 1\nlist: []\nnothing: null\n"), o)
+	part, _ := Read([]byte("x: 1\n"), o)
+	keys := Keys{"k": old.Keys["k"]}
+	maps.Copy(keys, part.KeepingTypes(keys, old.Keys[ShapeKey]))
+	if got, err := (Nesting{Format: YAML}).Marshal(keys); string(got) != "k: 1\nlist: []\nnothing: null\nx: 1\n" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
+
 func TestFinalNewlineOfATypedValue(t *testing.T) {
 	for k, want := range map[kind]string{kindInteger: "1", kindFloat: "1", kindNumber: "1", kindString: "1\r\n"} {
 		if got := withoutFinalNewline(k, "1\r\n"); got != want {
