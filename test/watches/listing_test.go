@@ -91,7 +91,8 @@ func listWith(program, script string) lister {
 	return func(t *testing.T, url, bucket, how string, begin *os.File) func() []string {
 		var out bytes.Buffer
 		cmd := exec.Command(program, script, url, bucket, how)
-		cmd.Stdin, cmd.Stdout = begin, &out
+		// Each program gets a pipe of its own, because Node.js makes its input non-blocking for all who share it.
+		cmd.Stdin, cmd.Stdout = struct{ io.Reader }{begin}, &out
 		p := process.Background(t, cmd)
 		return func() []string {
 			p.AwaitExit(t, 0)
