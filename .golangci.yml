@@ -34,6 +34,7 @@ linters:
         - (net.Conn).Close
         - (net.Listener).Close
         - (*os.File).Close
+        - (*os.Root).Close
         - (*io.PipeReader).Close
         - (*github.com/cockroachdb/pebble/v2.Batch).Close
         - (github.com/nats-io/nats.go/jetstream.KeyWatcher).Stop

@@ -108,7 +108,7 @@ func (s *site) usage(server *process.Server) (size, free, filler int64) {
 	if info, err := os.Stat(fillerOf(server)); err == nil {
 		filler = info.Size()
 	}
-	return int64(st.Blocks) * int64(st.Frsize), int64(st.Bavail) * int64(st.Frsize), filler
+	return int64(st.Blocks) * st.Frsize, int64(st.Bavail) * st.Frsize, filler
 }
 
 func (s *site) setFiller(server *process.Server, bytes int64) {

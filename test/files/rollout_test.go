@@ -200,7 +200,7 @@ func TestRulesReachThreePrometheusServers(t *testing.T) {
 	writes := f.reportWrites()
 	f.release("a", "old")
 	f.expectDone("a", "old")
-	if f.release("a") != f.release("a") {
+	if first := f.release("a"); f.release("a") != first {
 		t.Error("an equal tree was written again")
 	}
 	f.expectDone("a")
