@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -46,6 +47,9 @@ type testCluster struct {
 }
 
 func newTestCluster(t *testing.T) *testCluster {
+	// nats.go pools its timers, and one from another synctest bubble is a fatal error. Two collections empty the pool.
+	runtime.GC()
+	runtime.GC()
 	c := &testCluster{t: t, wires: &network{listeners: map[string]*listener{}}, disks: map[int]vfs.FS{}, stops: map[int]func(){}}
 	t.Cleanup(func() {
 		for i := range c.stops {
