@@ -191,7 +191,8 @@ func TestPublishingSomeTablesKeepsTheOthersTrue(t *testing.T) {
 
 func TestRecommendedSettingsAreThoseOfInit(t *testing.T) {
 	text, err := os.ReadFile("../internal/cli/setup/templates/cleat.conf.tmpl")
-	if err != nil || !strings.Contains(string(text), initBuckets) || !strings.Contains(string(text), "exclusive_grants: true") {
+	config := strings.ReplaceAll(string(text), "{{retain}}", "7d") // Only a directory from before 0.8 keeps 24h.
+	if err != nil || !strings.Contains(config, initBuckets) || !strings.Contains(config, "exclusive_grants: true") {
 		t.Errorf("cleat init no longer writes %s and exclusive_grants (%v)", initBuckets, err)
 	}
 }

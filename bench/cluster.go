@@ -92,7 +92,7 @@ func (c *cluster) start() error {
 const appUser, adminUser, password = "app", "admin", "bench"
 
 // initBuckets is the line of "cleat init" that sets the defaults of new buckets.
-const initBuckets = `buckets: [ { match: "*", retain: 24h, audit: true, compact_after: 24h } ]`
+const initBuckets = `buckets: [ { match: "*", retain: 7d, audit: true, compact_after: 24h } ]`
 
 func (c *cluster) natsConfig(i int) string {
 	var fsync, security, routeTLS string
