@@ -166,7 +166,10 @@ func (a *Aged) AwaitBackup(t testing.TB) {
 		if err := json.Unmarshal([]byte(out), &backups); err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(backups, func(s backupSummary) bool { return s.Status == "complete" && s.To.After(now) && len(s.Missing) == 0 }) {
+		// A backup without an increment ends with its last full copy, and may have copied other buckets before the call.
+		if !slices.ContainsFunc(backups, func(s backupSummary) bool {
+			return s.Status == "complete" && s.To.After(now) && s.To.After(s.From) && len(s.Missing) == 0
+		}) {
 			return errors.New(out)
 		}
 		return nil
@@ -174,9 +177,9 @@ func (a *Aged) AwaitBackup(t testing.TB) {
 }
 
 type backupSummary struct {
-	Status  string
-	To      time.Time
-	Missing []string
+	Status   string
+	From, To time.Time
+	Missing  []string
 }
 
 // Shell returns a command that runs a line of the manual, or a hint, in Cluster.Dir as App. "cleat" is the program under

@@ -60,6 +60,9 @@ func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*poi
 			return nil, err
 		}
 	}
+	if o.To.IsZero() {
+		p.preferLatest(ctx, s, c, heads)
+	}
 	for _, name := range slices.Sorted(maps.Keys(p.problems)) {
 		if len(o.Streams) == 0 && len(p.points) > 0 && errors.Is(p.problems[name], errNeverCopied) {
 			o.uncopied = append(o.uncopied, name)
@@ -82,6 +85,44 @@ func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*poi
 			Hints: []string{"choose an earlier moment with --to-time"}}
 	}
 	return slices.SortedFunc(maps.Values(p.points), func(a, b *point) int { return strings.Compare(a.name, b.name) }), nil
+}
+
+// preferLatest moves restore points to an overlapping backup that has later revisions. A follower's previous backup
+// continues during the next full copy, so it is ahead for a stream that was deleted or lost its leader meanwhile.
+func (p *planner) preferLatest(ctx context.Context, s *Store, c *catalog, heads []*head) {
+	deleted := map[string]bool{}
+	for name, at := range p.points {
+		deleted[name] = !at.segment.deleted.IsZero()
+	}
+	for _, h := range heads {
+		ahead := slices.DeleteFunc(slices.Collect(maps.Values(p.points)), func(at *point) bool {
+			return !h.Follow || h.ID == at.backup || h.Streams[at.name] <= at.segment.last || !h.To.After(at.asOf) ||
+				!slices.Equal(h.Recipients, c.find(at.backup).Recipients)
+		})
+		if len(ahead) == 0 {
+			continue
+		}
+		line, err := s.timeline(ctx, c, h)
+		if err == nil {
+			err = s.checkPresent(ctx, line.files)
+		}
+		if err != nil {
+			p.Notify(fmt.Sprintf("warning: backup %s may have later revisions, but cannot be used: %v", h.ID, err))
+			continue
+		}
+		for _, at := range ahead {
+			for _, other := range line.segments[at.name] {
+				if other.last > at.segment.last && other.through.After(at.asOf) && other.sameHistory(at.segment.base) {
+					at.backup, at.segment, at.asOf = h.ID, other, other.through
+				}
+			}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(deleted)) {
+		if deleted[name] {
+			p.Notify(fmt.Sprintf("%s was deleted, so it is restored as of %s", kv.Label(name), Timestamp(p.points[name].asOf)))
+		}
+	}
 }
 
 // otherKinds returns hints for the known buckets, object stores and streams that have the name of a missing one.
@@ -217,7 +258,7 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	at = &point{name: name, backup: h.ID, segment: s, asOf: s.through}
 	switch {
 	case !s.deleted.IsZero() && p.To.IsZero() && len(p.Streams) > 0:
-		p.Notify(fmt.Sprintf("%s was deleted, so it is restored as of %s", kv.Label(name), Timestamp(s.through)))
+		// A stream that is requested by name is restored as it was before its deletion.
 	case !s.deleted.IsZero() && (p.To.IsZero() || !p.To.Before(s.deleted)):
 		if !next.IsZero() && !segments[i+1].Created.After(p.To) {
 			return nil, false, errNotCovered(uncovered, s.through, next)

@@ -24,6 +24,12 @@ func (b *base) history() *api.History {
 	return b.History.OrFirst(b.Created)
 }
 
+// sameHistory reports whether the revisions of two copies are known to be comparable.
+func (b *base) sameHistory(other *base) bool {
+	mine, theirs := b.history(), other.history()
+	return mine != nil && theirs != nil && mine.ID == theirs.ID
+}
+
 // checkHistory returns a breakError if info describes another history than the track's.
 func (t *track) checkHistory(info *api.StreamInfo) error {
 	h, state := info.History.OrFirst(info.Created), &info.State
