@@ -113,6 +113,10 @@ func listers(t *testing.T) map[string]lister {
 	return all
 }
 
+// infoRequests is how often a client asks for the consumer's info while the values already arrive. It does not repeat such
+// a request after a reconnect, so the connection must last until the reply.
+var infoRequests = map[string]int64{"Python keys": 2, "Python watch": 1}
+
 func TestInterruptedListingIsComplete(t *testing.T) {
 	t.Parallel()
 	clients := listers(t)
@@ -142,20 +146,22 @@ func TestInterruptedListingIsComplete(t *testing.T) {
 			check(err)
 			defer begin.Close()
 			defer start.Close()
-			var proxies []*proxy
+			proxies := map[string]*proxy{}
 			results := map[string]func() []string{}
 			for name, list := range clients {
 				for _, how := range []string{"keys", "watch"} {
 					p := newProxy(t, first.Addr, fault.received)
-					proxies, results[name+" "+how] = append(proxies, p), list(t, "nats://"+p.Addr().String(), "b", how, begin)
+					proxies[name+" "+how], results[name+" "+how] = p, list(t, "nats://"+p.Addr().String(), "b", how, begin)
 				}
 			}
 			for _, p := range proxies { // A client that had to wait for the others would miss its heartbeats.
 				wait.True(t, "a client to connect", p.connected)
 			}
 			check(start.Close())
-			for _, p := range proxies {
-				wait.True(t, "a listing to stall", func() bool { return p.delivered.Load() >= 2<<20/(keyBytes+200) })
+			for name, p := range proxies {
+				wait.True(t, name+" to stall", func() bool {
+					return p.delivered.Load() >= 2<<20/(keyBytes+200) && p.described.Load() >= infoRequests[name]
+				})
 			}
 			// The Go client counts its values, so it must still get this key in its place. The others end when nothing is
 			// pending, and then have it twice.

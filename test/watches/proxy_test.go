@@ -17,6 +17,7 @@ type proxy struct {
 	net.Listener
 	limit     int64
 	delivered atomic.Int64 // including the dropped ones
+	described atomic.Int64 // replies to requests for a consumer's info
 
 	mu       sync.Mutex
 	target   string
@@ -82,6 +83,9 @@ func (p *proxy) serve(client net.Conn) {
 		}
 		if _, err := client.Write(frame); err != nil {
 			return
+		}
+		if bytes.Contains(frame, []byte("consumer_info_response")) {
+			p.described.Add(1)
 		}
 	}
 }
