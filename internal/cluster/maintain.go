@@ -120,8 +120,9 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	}
 	if u.room.Tight() {
 		written = 0 // A little at a time: what compaction takes comes back with the next checkpoint.
-		if e, ok := l.engine.(storage.Squeezer); ok {
-			s.report(e.Squeeze())
+		if e, ok := l.engine.(storage.Squeezer); ok && !u.squeezed.Equal(now) {
+			u.squeezed = now
+			s.report(e.Squeeze(u.room.Full() || u.c.Log.NoSpace()))
 		}
 	}
 	if u.slack.postpone(l.engine, written, u.room.DiskBytes(), now) {

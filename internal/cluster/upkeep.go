@@ -18,6 +18,7 @@ type upkeep struct {
 	small checkpointQueue
 	slack compactionSlack
 
+	squeezed   time.Time  // the last round that called storage.Squeezer, of which one call covers all streams
 	markerTurn sync.Mutex // see Stream.markerStep
 }
 

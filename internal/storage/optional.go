@@ -64,11 +64,12 @@ type Prefetcher interface {
 // PrefetchMax is so many that what is fetched for them stays in the processor's cache until it is used.
 const PrefetchMax = 16
 
-// Squeezer is an Engine that holds on to the space of removed messages for as long as it likes, and can be
-// told to give it back because the disk is full.
+// Squeezer is an Engine that frees the space of removed data on its own schedule, and can be told to hurry because the
+// disk is nearly full.
 type Squeezer interface {
-	// Squeeze gives back what is worth it. The caller is background work, as for Compact.
-	Squeeze() error
+	// Squeeze takes one step to free what the last Checkpoint removed, in all engines of the store. Unless full is set,
+	// it ignores garbage that is small compared with the work. The caller is background work, as for Compact.
+	Squeeze(full bool) error
 }
 
 // Postponer is an Engine whose Checkpoint has a high fixed cost, so that few large ones are cheaper than many small ones.

@@ -41,7 +41,7 @@ func reclaim(t *testing.T, e storage.Engine) {
 		more, err = e.Compact()
 	}
 	if s, ok := e.(storage.Squeezer); ok {
-		err = errors.Join(err, s.Squeeze())
+		err = errors.Join(err, s.Squeeze(true))
 	}
 	if err = errors.Join(err, e.Checkpoint()); err != nil {
 		t.Fatal(err)
