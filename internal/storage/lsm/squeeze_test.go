@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/lsm"
@@ -52,7 +51,7 @@ func TestSqueezeFreesSmallShare(t *testing.T) {
 			e, err = s.Open("a", storage.Options{})
 			must(err)
 			defer func() { must(e.Close()) }()
-			wait.Within(t, 20*time.Second, "free space", func() error { // Pebble loads the statistics of tables in the background.
+			wait.For(t, "free space", func() error { // Pebble loads the statistics of tables in the background.
 				must(e.(storage.Squeezer).Squeeze(true))
 				if freed := before - lsm.TableBytes(e); freed < records/every*recordBytes*9/10 {
 					return fmt.Errorf("%d bytes were freed", freed)
