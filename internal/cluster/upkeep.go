@@ -18,7 +18,7 @@ type upkeep struct {
 	small checkpointQueue
 	slack compactionSlack
 
-	squeezed   time.Time  // the last round that called storage.Squeezer, of which one call covers all streams
+	squeezed   time.Time  // start of the last round that called Squeeze; one call covers all streams
 	markerTurn sync.Mutex // see Stream.markerStep
 }
 

@@ -166,7 +166,7 @@ func (a *Aged) AwaitBackup(t testing.TB) {
 		if err := json.Unmarshal([]byte(out), &backups); err != nil {
 			return err
 		}
-		// A backup without an increment ends with its last full copy, and may have copied other buckets before the call.
+		// Until the first increment, To is when the last bucket was copied, and the other buckets may be older.
 		if !slices.ContainsFunc(backups, func(s backupSummary) bool {
 			return s.Status == "complete" && s.To.After(now) && s.To.After(s.From) && len(s.Missing) == 0
 		}) {

@@ -87,8 +87,9 @@ func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*poi
 	return slices.SortedFunc(maps.Values(p.points), func(a, b *point) int { return strings.Compare(a.name, b.name) }), nil
 }
 
-// preferLatest moves restore points to an overlapping backup that has later revisions. A follower's previous backup
-// continues during the next full copy, so it is ahead for a stream that was deleted or lost its leader meanwhile.
+// preferLatest moves restore points to an overlapping backup that has later revisions, and reports the deleted streams with
+// their final times. A continuous backup keeps writing to its previous backup during the next full copy. If a stream is
+// deleted or loses its leader before the new backup catches up, only the previous one has its last changes.
 func (p *planner) preferLatest(ctx context.Context, s *Store, c *catalog, heads []*head) {
 	deleted := map[string]bool{}
 	for name, at := range p.points {

@@ -24,7 +24,7 @@ func (b *base) history() *api.History {
 	return b.History.OrFirst(b.Created)
 }
 
-// sameHistory reports whether the revisions of two copies are known to be comparable.
+// sameHistory reports whether two full copies have the same history ID, so that their revision numbers can be compared.
 func (b *base) sameHistory(other *base) bool {
 	mine, theirs := b.history(), other.history()
 	return mine != nil && theirs != nil && mine.ID == theirs.ID

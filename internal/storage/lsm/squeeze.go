@@ -7,16 +7,17 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Until the disk is full, garbage is worth a compaction from 1/squeezeShare of the database, within these bounds.
+// While the disk is only nearly full, Squeeze waits until garbage is 1/squeezeShare of the database. That threshold is
+// clamped to these bounds.
 const (
 	squeezeShare    = 20
 	squeezeBytesMin = 1 << 20
 	squeezeBytesMax = 64 << 20
 )
 
-// Squeeze implements storage.Squeezer. Pebble compacts only where its levels are out of proportion, so tombstones can stay
-// above their data indefinitely. Each call moves the most promising table of tombstones down. A compaction needs free space
-// for its output, so it must not cover a whole engine.
+// Squeeze implements storage.Squeezer. Pebble may leave tombstones in an upper level for a long time, and the data that they
+// delete keeps its space until then. Each call compacts the table whose tombstones delete the most bytes. It passes only
+// that table's first key, because compacting a whole range at once could need more space than the disk has.
 func (e *Engine) Squeeze(full bool) error {
 	e.work.Lock()
 	defer e.work.Unlock()
@@ -47,7 +48,8 @@ func (e *Engine) Squeeze(full bool) error {
 	return e.db.explain(e.db.Compact(context.Background(), first, append(slices.Clone(first), 0), false))
 }
 
-// deletedBytes estimates what a table's tombstones hide. It assumes values of average size, so it can be far too low.
+// deletedBytes estimates the bytes that a table's tombstones delete. Pebble assumes values of average size, so the estimate
+// can be far too low.
 func deletedBytes(t *pebble.SSTableInfo) uint64 {
 	return t.TableStats.PointDeletionsBytesEstimate + t.TableStats.RangeDeletionsBytesEstimate
 }
