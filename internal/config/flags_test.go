@@ -68,6 +68,8 @@ func TestFlags(t *testing.T) {
 		{"-replace_after 90s -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.ReplaceAfter == 90*time.Second }},
 		{"-replace_after 0 -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.ReplaceAfter < 0 }},
 		{"-transfer_rate 7M -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.TransferRate == 7<<20 }},
+		{"-transfer_rate 50MB -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.TransferRate == 50<<20 }},
+		{"-transfer_rate 2000000 -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.TransferRate == 2e6 }},
 		{"-transfer_rate 0 -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.TransferRate < 0 }},
 		{"-user u -pass p", func(c *Config) bool { return c.Auth.User == "u" && c.Auth.Password == "p" && c.AuthRequired() }},
 		{"-auth t", func(c *Config) bool { return c.Auth.Token == "t" && c.AuthRequired() }},

@@ -5,6 +5,7 @@ import (
 	"math"
 	"path"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -231,10 +232,14 @@ func (l *loader) transferRate(v value) {
 // transferRateMin lets a chunk of a state pass in good time: who hears nothing for long gives up.
 const transferRateMin = 1 << 20
 
-// asTransferRate reads bytes a second, of which 0 stands for no bound.
+// asTransferRate parses bytes per second, where 0 means unlimited.
 func asTransferRate(raw any) (int64, error) {
-	if raw == "0" {
-		raw = int64(0)
+	if s, ok := raw.(string); ok { // A flag or variable has not passed through the file's parser, which reads numbers and "MB".
+		if n, err := strconv.ParseInt(s, 10, 64); err == nil {
+			raw = n
+		} else if len(s) > 1 {
+			raw = strings.TrimSuffix(s, "B")
+		}
 	}
 	n, err := parseSize(raw)
 	if err == nil && n != 0 && n < transferRateMin {
