@@ -231,7 +231,7 @@ func (n *Network) serve(accepted net.Conn, to int, route string) error {
 
 // carry copies what one server sends to the other one, when it may pass and as late as the way is long.
 func (n *Network) carry(l *link, dst, src net.Conn, w way) {
-	late := make(chan parcel, 256)
+	late := make(chan parcel, 4096) // A full queue would add to the delay.
 	var deliver sync.WaitGroup
 	deliver.Go(func() {
 		ok := true
