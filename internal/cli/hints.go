@@ -33,9 +33,10 @@ var taskHints = []taskHint{
 	{[]string{"member", "members", "endpoint", "nodes"}, everyGroup, []string{"list the servers: cleat cluster status", "check their health: cleat cluster check"}},
 	{[]string{"snapshot", "save", "bgsave"}, everyGroup, []string{"back up all buckets: cleat backup create DIRECTORY", "restore them: cleat backup restore DIRECTORY"}},
 	{[]string{"ttl", "pttl", "expire", "setex"}, rootAndKV, []string{"show a bucket's TTL: cleat kv info BUCKET",
-		"write a key that expires: cleat kv put BUCKET KEY VALUE --ttl 1m"}},
+		"write a key that expires, in a bucket with --marker-ttl: cleat kv put BUCKET KEY VALUE --ttl 1m"}},
 	{[]string{"incr", "incrby", "decr", "decrby"}, rootAndKV, []string{"there is no increment; read the value and its revision: cleat kv get BUCKET KEY",
-		"then write the new value, and repeat both after exit code 4: cleat kv update BUCKET KEY VALUE REVISION"}},
+		"then write the new value, and repeat both after exit code 4: cleat kv update BUCKET KEY VALUE REVISION",
+		"write the first value: cleat kv create BUCKET KEY VALUE"}},
 }
 
 // hintsForTask returns the hints for an unknown command of a group, or nil.
@@ -66,7 +67,7 @@ func hintForFlag(cmd *cobra.Command, err error) string {
 	switch name {
 	case "prefix", "recurse", "recursive":
 		if with := filterCommands[cmd.Name()]; with != "" && cmd.Parent().Name() == "kv" {
-			return "select the keys below a prefix with a filter: cleat kv " + with + " BUCKET 'PREFIX.>'"
+			return "select the keys below a prefix with a filter: cleat kv " + with + " BUCKET 'PREFIX.>' (a prefix must end at a dot, not a slash)"
 		}
 	case "rev":
 		for _, flag := range []string{"revision", "before", "at"} {
