@@ -50,11 +50,11 @@ func TestGuide(t *testing.T) {
 		if testing.Short() { // The production guide ends with rare procedures, which install every host four more times.
 			text, _, _ = bytes.Cut(text, []byte("\n## Rotate the certificate authority\n"))
 		}
-		if len(parse(string(text))) == 0 || filepath.Base(path) == "kubernetes.md" { // test/kubernetes runs that page.
+		name := strings.TrimSuffix(filepath.Base(path), ".md")
+		if !runnable(name, string(text)) {
 			continue
 		}
 		found++
-		name := strings.TrimSuffix(filepath.Base(path), ".md")
 		t.Run(name, func(t *testing.T) { readPage(t, string(text), false) })
 		if strings.Contains(string(text), "\ncleat server\n") && (!testing.Short() || name == "keys" || name == "undo") {
 			t.Run(name+" with defaults", func(t *testing.T) { readPage(t, string(text), true) })
@@ -64,6 +64,9 @@ func TestGuide(t *testing.T) {
 		t.Errorf("only %d pages have commands", found)
 	}
 }
+
+// runnable reports whether a page has commands that this package can run. Those for Kubernetes need test/kubernetes.
+func runnable(name, text string) bool { return name != "kubernetes" && len(parse(text)) > 0 }
 
 // readPage runs the commands of a page, optionally with the bucket defaults of "cleat init".
 func readPage(t *testing.T, text string, defaults bool) {

@@ -52,7 +52,7 @@ func TestReleasedManuals(t *testing.T) {
 				}
 				text = strings.ReplaceAll(text, d.was, d.is)
 			}
-			if len(parse(text)) > 0 {
+			if runnable(page, text) {
 				t.Run(version+"/"+page, func(t *testing.T) { readPage(t, text, false) })
 			}
 		}
