@@ -65,6 +65,10 @@ func (w *world) watcher() func() error {
 		}
 		got, want := maps.Clone(seen), w.contents()
 		maps.DeleteFunc(got, func(key, _ string) bool { return want[key] == "" }) // The protocol has no event for a lost key.
+		if w.holes && w.before != nil && got["v.changed"] == lost {
+			// The client resumed by itself, before a failover replaced the value.
+			got["v.changed"] = want["v.changed"]
+		}
 		return compare(got, want)
 	}
 }

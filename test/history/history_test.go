@@ -31,6 +31,8 @@ type way struct {
 	keeps     bool   // nothing is lost, so every mirror continues
 	// reissued: clients that resume by revision alone cannot notice the loss. docs/recovery.md says so.
 	reissued bool
+	// holes: the lost revisions lie below the branch, so a resume after one of them looks valid. The manual says to restart such clients.
+	holes bool
 }
 
 var (
@@ -46,8 +48,8 @@ var ways = []way{
 			w.cleat("cluster", "recover", "--from", w.data(0), "--i-accept-loss")
 			w.start(0)
 		}},
-	{name: "resolve", cause: "resolve", jumps: true, flags: append(replicated, "--history", "5"), lose: (*world).resolve},
-	{name: "repair", cause: "repair", jumps: true, flags: append(sole, "--history", "5"), lose: (*world).repair},
+	{name: "resolve", cause: "resolve", jumps: true, holes: true, flags: append(replicated, "--history", "5"), lose: (*world).resolve},
+	{name: "repair", cause: "repair", jumps: true, holes: true, flags: append(sole, "--history", "5"), lose: (*world).repair},
 	{name: "backup-restore", cause: "restore", jumps: true, flags: replicated,
 		prepare: func(w *world) { w.cleat("backup", "create", w.path("saved"), "b", "locks") },
 		lose: func(w *world) {
