@@ -65,7 +65,8 @@ func TestGuide(t *testing.T) {
 	}
 }
 
-// runnable reports whether a page has commands that this package can run. Those for Kubernetes need test/kubernetes.
+// runnable reports whether a page has commands that this package can run. The Kubernetes page needs a cluster, so
+// test/kubernetes runs it.
 func runnable(name, text string) bool { return name != "kubernetes" && len(parse(text)) > 0 }
 
 // readPage runs the commands of a page, optionally with the bucket defaults of "cleat init".
