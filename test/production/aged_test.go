@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/test/aged"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 var (
@@ -135,7 +136,8 @@ func (s *scenario) compact() {
 			s.cli(operator, "", "kv", "edit", b.Name, "--compact-after", "1s")
 		}
 		for _, b := range s.aged.buckets {
-			s.await("the compaction of "+b.Name, func() error {
+			// Each batch takes a commit, which competes with the applications. Allow for 1,000 markers per second.
+			wait.Within(s.t, patience+time.Duration(b.Markers)*time.Millisecond, "the compaction of "+b.Name, func() error {
 				info, err := b.Info(s.aged.conns[0])
 				if err == nil && (info.KeyCounts == nil || info.KeyCounts.Markers > aged.Transient) {
 					err = fmt.Errorf("it has %+v", info.KeyCounts)
