@@ -61,6 +61,25 @@ func (m *pastModel) open() *natskv.Bucket {
 
 func (m *pastModel) last() uint64 { return uint64(len(m.writes) - 1) }
 
+// before returns the state before a revision and its transaction. A purge erases the headers that mark a transaction, so
+// one that has only purged members left counts as separate writes (ADR 76).
+func (m *pastModel) before(revision uint64) liveKeys {
+	w := m.writes[revision]
+	marked := w.first == revision
+	if !marked {
+		later := api.ReadAtRequest{Changes: &api.RevisionRange{From: w.first, To: m.last()}, NoValues: true}
+		_, err := m.open().Changes(m.ctx, ">", later, func(e *api.PastEntry) error {
+			marked = marked || !e.Erased && m.writes[e.Revision].first == w.first
+			return nil
+		})
+		m.check(err)
+	}
+	if !marked {
+		return m.writes[revision-1].after
+	}
+	return w.before
+}
+
 // commit makes one write or transaction. The value of a put is its revision.
 func (m *pastModel) commit(keys []string, op kv.Operation) {
 	first, before := m.last()+1, maps.Clone(m.live)
@@ -159,7 +178,7 @@ func (m *pastModel) checkHints(hints []string, filter string) {
 		revision, _ := strconv.ParseUint(words[2], 10, 64) // The pattern admits only digits.
 		switch {
 		case words[3] == "":
-			if m.seen["hint within the window"]++; !m.answers(MomentBefore(revision), filter, m.writes[revision].before) {
+			if m.seen["hint within the window"]++; !m.answers(MomentBefore(revision), filter, m.before(revision)) {
 				m.t.Fatalf("refused: %s", hint)
 			}
 		case words[1] == "to":
@@ -194,12 +213,13 @@ func (m *pastModel) checkStates() {
 			if revision == 0 {
 				continue
 			}
-			if known := m.answers(MomentBefore(revision), filter, w.before); !known && w.first > start {
+			before := m.before(revision)
+			if known := m.answers(MomentBefore(revision), filter, before); !known && w.first > start {
 				m.t.Fatalf("%s before %d is refused, although the window starts at %d", filter, revision, start)
 			}
 			if older := (Past{m.Client, "B", MomentBefore(revision)}); w.first > start { // As with a server before 0.8.
 				m.check(older.resolveBefore(m.ctx, b, filter))
-				if !m.answers(older.At, filter, w.before) {
+				if !m.answers(older.At, filter, before) {
 					m.t.Fatalf("the fallback for %s before %d is refused", filter, revision)
 				}
 			}
