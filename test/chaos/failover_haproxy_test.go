@@ -16,13 +16,27 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// haproxy is a round-robin load balancer with TCP checks, which a frozen or cut-off server still passes.
+// haproxy is a round-robin load balancer. It never closes a connection to a failed server.
 type haproxy struct {
 	t     *testing.T
 	admin string
 }
 
-func startHAProxy(t *testing.T, front string, servers []*process.Server) *haproxy {
+// balancerCheck is how a load balancer checks the servers.
+type balancerCheck int
+
+const (
+	noBalancer balancerCheck = iota
+
+	// checkTCP is passed by a frozen or cut-off server. Each reconnect may then lead back to it, so the time to recover
+	// from the fault of one server has no bound.
+	checkTCP
+
+	// checkReadiness removes a failed server after about ten seconds. Until then, clients still return to it.
+	checkReadiness
+)
+
+func startHAProxy(t *testing.T, front string, servers []*process.Server, check balancerCheck) *haproxy {
 	admin, err := port.Address()
 	must(t, err)
 	config := fmt.Sprintf(`global
@@ -37,8 +51,17 @@ listen cleat
 	timeout client 10m
 	timeout server 10m
 `, admin, front)
+	if check == checkReadiness {
+		config += "\toption httpchk GET /healthz?js-server-only=true\n"
+	}
 	for i, s := range servers {
-		config += fmt.Sprintf("\tserver n%d %s check\n", i, s.Addr)
+		checked := s.Addr
+		if check == checkReadiness {
+			checked = s.HTTP
+		}
+		_, number, err := net.SplitHostPort(checked)
+		must(t, err)
+		config += fmt.Sprintf("\tserver n%d %s check port %s\n", i, s.Addr, number)
 	}
 	file := filepath.Join(t.TempDir(), "haproxy.cfg")
 	must(t, os.WriteFile(file, []byte(config), 0o600))

@@ -42,16 +42,23 @@ const (
 func TestFailover(t *testing.T) {
 	effort.Long(t)
 	programs := buildPrograms(t)
-	for _, access := range []string{"list", "haproxy"} {
+	for _, access := range []struct {
+		name                    string
+		oneFails, withoutQuorum balancerCheck
+	}{
+		{"list", noBalancer, noBalancer},
+		// Without a quorum no server is ready, and clients with default options would stop reconnecting.
+		{"haproxy", checkReadiness, checkTCP},
+	} {
 		for _, servers := range []int{3, 5} {
-			t.Run(fmt.Sprintf("%s-%d", access, servers), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s-%d", access.name, servers), func(t *testing.T) {
 				t.Parallel()
-				newSite(t, programs, servers, access == "haproxy").failEachServer()
+				newSite(t, programs, servers, access.oneFails).failEachServer()
 			})
 		}
-		t.Run(access+"-no-quorum", func(t *testing.T) {
+		t.Run(access.name+"-no-quorum", func(t *testing.T) {
 			t.Parallel()
-			newSite(t, programs, 3, access == "haproxy").loseQuorum()
+			newSite(t, programs, 3, access.withoutQuorum).loseQuorum()
 		})
 	}
 }
@@ -81,7 +88,8 @@ type change struct {
 	at    time.Time
 }
 
-func newSite(t *testing.T, programs string, servers int, balanced bool) *site {
+func newSite(t *testing.T, programs string, servers int, check balancerCheck) *site {
+	balanced := check != noBalancer
 	s := &site{t: t, programs: programs, target: listTarget, probes: map[string]probe{}}
 	config := "accounts { SYS { users: [{user: sys, password: sys}] } }\nsystem_account: SYS\n"
 	front, err := port.Address()
@@ -95,7 +103,7 @@ func newSite(t *testing.T, programs string, servers int, balanced bool) *site {
 		urls = append(urls, server.URL())
 	}
 	if s.url = strings.Join(urls, ","); balanced {
-		s.balancer, s.url, s.target = startHAProxy(t, front, s.servers), "nats://"+front, balancerTarget
+		s.balancer, s.url, s.target = startHAProxy(t, front, s.servers, check), "nats://"+front, balancerTarget
 	}
 	js := s.admin(0)
 	defer js.Conn().Close()
