@@ -531,6 +531,7 @@ func TestSendingEnds(t *testing.T) {
 					t.Errorf("%v, want %q", err, c.want)
 				}
 				time.Sleep(idleMax + time.Second) // The receiver hears nothing any more.
+				synctest.Wait()
 				if w.active > 0 || len(w.at[2].incoming) > 0 {
 					t.Errorf("the receiver keeps %d transfers and %d consumers", len(w.at[2].incoming), w.active)
 				}
