@@ -74,11 +74,10 @@ func (s *backupSource) plan(ctx context.Context, r *clientRun, past kvclient.Pas
 		})
 	}
 	if split, ok := errors.AsType[*kvclient.SplitError](err); ok {
-		to := func(revision uint64) string {
-			return r.Target.Command(kvclient.RollbackCommand(past.Bucket, filter, fmt.Sprint(revision), s.flags()...)...)
-		}
+		undo := split.UndoCommand(past.Bucket, filter, s.flags()...)
+		keep := kvclient.RollbackCommand(past.Bucket, filter, fmt.Sprint(split.After), s.flags()...)
 		return nil, &cli.Error{Code: cli.ExitConflict, Err: err,
-			Hints: []string{"to undo the transaction: " + to(split.Before), "to keep it: " + to(split.After)}}
+			Hints: []string{"to undo the transaction: " + r.Target.Command(undo...), "to keep it: " + r.Target.Command(keep...)}}
 	}
 	if kvclient.BucketMissing(err) {
 		restore := slices.Concat([]string{"cleat", "backup", "restore", cmp.Or(s.location, "TARGET"), "--bucket", past.Bucket}, s.options())

@@ -33,6 +33,17 @@ func RollbackCommand(bucket, filter, to string, flags ...string) []string {
 	return append(kvCommand("rollback", bucket, filter, "--to", to), flags...)
 }
 
+// UndoCommand returns the words of a rollback that undoes the whole transaction.
+func (e *SplitError) UndoCommand(bucket, filter string, flags ...string) []string {
+	if !e.outside {
+		return RollbackCommand(bucket, filter, strconv.FormatUint(e.Before, 10), flags...)
+	}
+	if e.lost {
+		flags = fromBackup
+	}
+	return append(kvCommand("rollback", bucket, filter, "--before", strconv.FormatUint(e.Before+1, 10)), flags...)
+}
+
 // BackupHint names the command that reaches c.At in a backup, for when the bucket no longer has that state.
 func (c Past) BackupHint(cfg *jetstream.StreamConfig, filter string) string {
 	if cfg.Mirror != nil {

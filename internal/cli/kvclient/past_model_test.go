@@ -316,6 +316,37 @@ func TestKnownPastMatchesModel(t *testing.T) {
 	}
 }
 
+// The refusal of a split names a rollback that works, wherever the window starts.
+func TestSplitHintFollowsTheWindow(t *testing.T) {
+	t.Parallel()
+	m := &pastModel{retainedBucket: startRetained(t, "file"), writes: []pastWrite{{}}, live: liveKeys{}, seen: map[string]int{}}
+	keys := []string{"a.1", "a.2", "b.1"}
+	expect := func(revision uint64, want string) {
+		t.Helper()
+		_, err := m.at(revision).PlanRollback(m.ctx, ">")
+		split, ok := errors.AsType[*SplitError](err)
+		if !ok {
+			t.Fatalf("to %d: %v", revision, err)
+		}
+		if got := strings.Join(split.UndoCommand("B", ">"), " "); got != "cleat kv rollback B "+want {
+			t.Errorf("to %d, with a window from %d: got %q, want %q", revision, m.open().Window.OldestRevision, got, want)
+		}
+	}
+	m.commit(keys, kv.Put)
+	m.commit(keys, kv.Put)
+	expect(5, "--to 3")
+
+	m.commit([]string{"gone"}, kv.Delete)
+	m.check(m.store.PurgeDeletes(m.ctx, jetstream.DeleteMarkersOlderThan(-1))) // The window will start after this.
+	m.resize(1)
+	m.resize(100_000)
+	m.commit(keys, kv.Put)
+	expect(9, "--before 8")
+
+	m.resize(int(m.open().Window.Bytes) - 1) // That drops the value which revision 8 has replaced.
+	expect(9, "--before 8 --from-backup TARGET")
+}
+
 // An older value of a key outlives a later one that has a TTL, so it proves nothing about the time between them.
 func TestExpiredRevisionDefeatsProof(t *testing.T) {
 	t.Parallel()

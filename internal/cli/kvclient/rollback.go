@@ -3,6 +3,7 @@ package kvclient
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -52,7 +53,12 @@ func (plan *Rollback) TTLsExtended() (keys []string, to time.Duration) {
 type SkippedKey struct{ Key, Reason string }
 
 // SplitError refuses a rollback to a moment inside a transaction that writes selected keys on both sides of it.
-type SplitError struct{ Before, After uint64 }
+type SplitError struct {
+	Before, After uint64
+
+	outside bool // the retention window starts after revision Before
+	lost    bool // and it does not have the state before the transaction either
+}
 
 func (e *SplitError) Error() string {
 	return fmt.Sprintf("nothing was rolled back: that moment is inside a transaction; use revision %d (before it) or %d (after it)", e.Before, e.After)
@@ -132,6 +138,9 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 		return nil, err
 	}
 	plan, err := c.planWhole(ctx, b, filter, &Saved{then, shapes, c.At.txn}, now)
+	if split, ok := errors.AsType[*SplitError](err); ok && b.Window != nil && split.Before < b.Window.OldestRevision {
+		split.outside, split.lost = true, !c.knowsBefore(ctx, b, filter, split.Before+1)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -152,7 +161,7 @@ func agedOut(then []api.PastEntry, plan *Rollback, now time.Time) bool {
 // planWhole plans a rollback that splits no transaction and no nested file.
 func (c Past) planWhole(ctx context.Context, b *natskv.Bucket, filter string, then *Saved, now []api.PastEntry) (*Rollback, error) {
 	if t := then.Transaction; t.Split() {
-		return nil, &SplitError{t.From - 1, t.To}
+		return nil, &SplitError{Before: t.From - 1, After: t.To}
 	}
 	plan := c.plan(then.Entries, now, &b.Info.Config)
 	plan.filter = filter
