@@ -112,6 +112,7 @@ func TestAgedBuckets(t *testing.T) {
 		b.Delete(t, "gone.later")
 	}
 	a.Age(t)
+	a.Pass(t, 0.25) // A slow restart empties the window of the busy bucket.
 	for _, b := range a.Buckets {
 		if w := b.Window(t); (w.Bytes == 0) != (b.Traffic == process.Quiet) || w.OldestRevision <= away[b.Name].revision {
 			t.Errorf("the window of %s is %+v", b.Name, w)
