@@ -28,8 +28,8 @@ type balancerCheck int
 const (
 	noBalancer balancerCheck = iota
 
-	// checkTCP is passed by a frozen or cut-off server. Each reconnect may then lead back to it, so the time to recover
-	// from the fault of one server has no bound.
+	// checkTCP only opens a connection, which a frozen or cut-off server still accepts. Each reconnect may then lead
+	// back to that server, so a client's recovery time has no bound.
 	checkTCP
 
 	// checkReadiness removes a failed server after about ten seconds. Until then, clients still return to it.

@@ -33,7 +33,7 @@ func RollbackCommand(bucket, filter, to string, flags ...string) []string {
 	return append(kvCommand("rollback", bucket, filter, "--to", to), flags...)
 }
 
-// UndoCommand returns the words of a rollback that undoes the whole transaction.
+// UndoCommand returns the command line of a rollback that undoes the whole transaction.
 func (e *SplitError) UndoCommand(bucket, filter string, flags ...string) []string {
 	if !e.outside {
 		return RollbackCommand(bucket, filter, strconv.FormatUint(e.Before, 10), flags...)

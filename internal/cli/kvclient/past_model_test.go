@@ -316,7 +316,7 @@ func TestKnownPastMatchesModel(t *testing.T) {
 	}
 }
 
-// The refusal of a split names a rollback that works, wherever the window starts.
+// A rollback into the middle of a transaction is refused. The command suggested instead depends on where the window starts.
 func TestSplitHintFollowsTheWindow(t *testing.T) {
 	t.Parallel()
 	m := &pastModel{retainedBucket: startRetained(t, "file"), writes: []pastWrite{{}}, live: liveKeys{}, seen: map[string]int{}}
