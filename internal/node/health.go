@@ -41,6 +41,10 @@ func (h nodeHealth) Check(q monitor.HealthQuery) []monitor.HealthProblem {
 	if q.EnabledOnly && !q.ServerOnly {
 		return nil // The liveness probe: a restart would not solve any of the problems below.
 	}
+	// The full check ignores a shutdown, because "cluster check" would report every planned restart as critical.
+	if q.ServerOnly && n.stopping.Load() {
+		return []monitor.HealthProblem{{Type: monitor.HealthConnection, Error: "the server is shutting down"}}
+	}
 	if p := h.readiness(); p != nil || q.ServerOnly || n.streams == nil {
 		return p
 	}

@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -120,6 +121,26 @@ func TestReadiness(t *testing.T) {
 		c.stop(1)
 		time.Sleep(10 * time.Second)
 		c.expectPage(4, readiness, 503, "not connected to a server with JetStream")
+	})
+}
+
+// A load balancer must not keep sending clients to a server that has closed its port and is still saving its state.
+func TestStoppingServerIsNotReady(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		for i := 1; i <= 3; i++ {
+			c.start(i, monitored, 1, 2, 3)
+		}
+		time.Sleep(10 * time.Second)
+		c.connect(1) // The shutdown waits for its client to move.
+		c.expectPage(1, readiness, 200)
+		var stopped sync.WaitGroup
+		defer stopped.Wait()
+		stopped.Go(func() { c.stop(1) })
+		synctest.Wait()
+		c.expectPage(1, readiness, 503, "shutting down")
+		c.expectPage(1, "/healthz", 200)
+		c.expectPage(1, liveness, 200)
 	})
 }
 

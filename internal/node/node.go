@@ -137,9 +137,10 @@ type node struct {
 	unconfigured unconfiguredAccounts
 	consoleGuard *consoleGuard // nil if the console is not served
 
-	served  atomic.Bool    // the JetStream API is served
-	leaving atomic.Bool    // lame duck mode has begun
-	stops   []func() error // how to stop what has started, in the order of starting
+	served   atomic.Bool    // the JetStream API is served
+	leaving  atomic.Bool    // lame duck mode has begun
+	stopping atomic.Bool    // the shutdown has begun; the monitor answers until it ends
+	stops    []func() error // how to stop what has started, in the order of starting
 }
 
 // Run runs a server until a signal, the end of ctx or a part that cannot go on ends it.

@@ -12,6 +12,7 @@ import (
 // stop stops the parts in the reverse order of starting, and continues when one fails. It gives up on a stalled disk,
 // which is as safe as a crash.
 func (n *node) stop() error {
+	n.stopping.Store(true)
 	n.log.Info("Initiating Shutdown...")
 	defer n.log.Info("Server Exiting..")
 	stopped := make(chan error, 1)
