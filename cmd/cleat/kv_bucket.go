@@ -415,6 +415,9 @@ func (b *bucketFlags) editedMetadata(is map[string]string) map[string]string {
 }
 
 func (r *clientRun) deleteBucket(ctx context.Context, bucket string, force bool) error {
+	if !kv.ValidBucket(bucket) { // Before the question, because a Consul user's "del app/port" names no bucket.
+		return kvclient.Explain(jetstream.ErrInvalidBucketName, bucket, "")
+	}
 	if err := r.confirm(ctx, force, fmt.Sprintf("Delete bucket %s?", bucket), "Skipping delete"); errors.Is(err, cli.ErrNoTerminal) {
 		return &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("this would delete the whole bucket %s, with all its keys: %w", bucket, cli.ErrNoTerminal),
 			Hints: []string{"to delete one key: cleat kv del " + cli.Words(bucket) + " KEY", "to delete the bucket, skip the confirmation with --force"}}

@@ -40,6 +40,9 @@ func Explain(err error, bucket, key string) error {
 	case errors.Is(err, jetstream.ErrInvalidKey) && kv.WildcardInToken(key):
 		return advise(cli.ExitUsage, fmt.Sprintf("invalid key: %q", key), kv.WildcardAdvice,
 			"to filter keys from Consul or etcd, import them with --slashes-to-dots")
+	case errors.Is(err, jetstream.ErrInvalidKey) && strings.HasSuffix(key, ".") && kv.ValidPattern(key+">"):
+		return advise(cli.ExitUsage, fmt.Sprintf("invalid key: %q", key),
+			"a key cannot end with a dot; the filter for the keys below it is "+cli.Words(key+">"))
 	case errors.Is(err, jetstream.ErrInvalidKey):
 		return advise(cli.ExitUsage, fmt.Sprintf("invalid key: %q", key),
 			"use letters, digits, - / _ = and single dots between them")
