@@ -123,7 +123,8 @@ func (c client) test(t *testing.T) {
 	t.Run("nats-server", func(t *testing.T) {
 		command := []string{reference(t)}
 		c.bareSite(t, command, 1).run(t, process.App, "operations") // Its clusters do not promise to read a client's own writes.
-		t.Run("failover", func(t *testing.T) { c.bareSite(t, command, 3).failover(t, process.App) })
+		// Its peers keep their routes to a hung server for about 90 s, and a watcher can stall for at least as long.
+		t.Run("failover", func(t *testing.T) { c.bareSite(t, command, 3).failover(t, process.App, false) })
 	})
 }
 
@@ -135,7 +136,7 @@ func (c client) testGenerated(t *testing.T) {
 	s.run(t, "granted", "operations")
 	s.run(t, process.App, "declare")
 	s.run(t, "cart", "restricted")
-	t.Run("failover", func(t *testing.T) { s.failover(t, "granted") })
+	t.Run("failover", func(t *testing.T) { s.failover(t, "granted", true) })
 }
 
 // clientSite is servers with TLS, and a working directory for a client.
@@ -200,8 +201,8 @@ func (s clientSite) run(t *testing.T, user, mode string) { reportTAP(t, s.progra
 // failoverMax is far more than the manual's options need, and less than any client takes with its defaults.
 const failoverMax = 90 * time.Second
 
-// failover stops and then kills the server of a watcher, which must receive each revision once, in order.
-func (s clientSite) failover(t *testing.T, user string) {
+// failover kills the server of a watcher, which must receive each revision once, in order. With hang, it first pauses that server.
+func (s clientSite) failover(t *testing.T, user string, hang bool) {
 	servers := s.servers
 	connect := func(server *process.Server) jetstream.JetStream {
 		js, err := jetstream.New(server.Connect(t, nats.RootCAs(filepath.Join(s.dir, "ca.pem")), nats.UserInfo(process.App, process.Password)))
@@ -235,20 +236,22 @@ func (s clientSite) failover(t *testing.T, user string) {
 	// slower recovery.
 	time.Sleep(time.Second)
 
-	at := s.serverOfClient(t)
-	must(t, servers[at].Signal(syscall.SIGSTOP))
-	began := time.Now()
-	deliver(servers[(at+1)%3])
-	t.Logf("current %v after its server hung", time.Since(began).Round(time.Second/10))
-	must(t, servers[at].Signal(syscall.SIGCONT))
-	for _, server := range servers {
-		poll.Within(t, failoverMax, "the servers are healthy", server.Healthy)
+	if hang {
+		at := s.serverOfClient(t)
+		must(t, servers[at].Signal(syscall.SIGSTOP))
+		began := time.Now()
+		deliver(servers[(at+1)%3])
+		t.Logf("current %v after its server hung", time.Since(began).Round(time.Second/10))
+		must(t, servers[at].Signal(syscall.SIGCONT))
+		for _, server := range servers {
+			poll.Within(t, failoverMax, "the servers are healthy", server.Healthy)
+		}
+		deliver(servers[at])
 	}
-	deliver(servers[at])
 
-	at = s.serverOfClient(t)
+	at := s.serverOfClient(t)
 	servers[at].Kill()
-	began = time.Now()
+	began := time.Now()
 	deliver(servers[(at+1)%3])
 	t.Logf("current %v after its server was killed", time.Since(began).Round(time.Second/10))
 }
