@@ -24,7 +24,8 @@ type engine struct {
 }
 
 func (e engine) try(args ...string) (string, error) {
-	own := []string{"--root", e.dir + "/images", "--runroot", e.dir + "/r", "--storage-driver", "vfs"}
+	// The default runtime, crun, refuses a machine that has controllers in both cgroup v1 and v2.
+	own := []string{"--root", e.dir + "/images", "--runroot", e.dir + "/r", "--storage-driver", "vfs", "--runtime", "runc"}
 	out, err := exec.Command("podman", append(own, args...)...).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("podman %s: %w\n%s", args, err, out)
