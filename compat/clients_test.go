@@ -123,7 +123,7 @@ func (c client) test(t *testing.T) {
 	t.Run("nats-server", func(t *testing.T) {
 		command := []string{reference(t)}
 		c.bareSite(t, command, 1).run(t, process.App, "operations") // Its clusters do not promise to read a client's own writes.
-		// Its peers keep their routes to a hung server for about 90 s, and a watcher can stall for at least as long.
+		// No server is paused here: nats-server keeps its routes to a hung peer for about 90 s, and a watcher can stall that long.
 		t.Run("failover", func(t *testing.T) { c.bareSite(t, command, 3).failover(t, process.App, false) })
 	})
 }

@@ -415,7 +415,8 @@ func (b *bucketFlags) editedMetadata(is map[string]string) map[string]string {
 }
 
 func (r *clientRun) deleteBucket(ctx context.Context, bucket string, force bool) error {
-	if !kv.ValidBucket(bucket) { // Before the question, because a Consul user's "del app/port" names no bucket.
+	// Check the name before the confirmation, whose hints would not work for a Consul path such as "app/port".
+	if !kv.ValidBucket(bucket) {
 		return kvclient.Explain(jetstream.ErrInvalidBucketName, bucket, "")
 	}
 	if err := r.confirm(ctx, force, fmt.Sprintf("Delete bucket %s?", bucket), "Skipping delete"); errors.Is(err, cli.ErrNoTerminal) {

@@ -41,7 +41,8 @@ func (h nodeHealth) Check(q monitor.HealthQuery) []monitor.HealthProblem {
 	if q.EnabledOnly && !q.ServerOnly {
 		return nil // The liveness probe: a restart would not solve any of the problems below.
 	}
-	// The full check ignores a shutdown, because "cluster check" would report every planned restart as critical.
+	// Only the readiness probe fails during a shutdown. "cleat cluster check" reports a failure of the plain /healthz as
+	// critical, which would page someone for every planned restart.
 	if q.ServerOnly && n.stopping.Load() {
 		return []monitor.HealthProblem{{Type: monitor.HealthConnection, Error: "the server is shutting down"}}
 	}

@@ -139,7 +139,7 @@ type node struct {
 
 	served   atomic.Bool    // the JetStream API is served
 	leaving  atomic.Bool    // lame duck mode has begun
-	stopping atomic.Bool    // the shutdown has begun; the monitor answers until it ends
+	stopping atomic.Bool    // the shutdown has begun, but health checks are still answered
 	stops    []func() error // how to stop what has started, in the order of starting
 }
 

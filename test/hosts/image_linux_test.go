@@ -24,7 +24,7 @@ type engine struct {
 }
 
 func (e engine) try(args ...string) (string, error) {
-	// The default runtime, crun, refuses a machine that has controllers in both cgroup v1 and v2.
+	// Use runc, because podman's default runtime, crun, starts no container on a machine that mixes cgroup v1 and v2.
 	own := []string{"--root", e.dir + "/images", "--runroot", e.dir + "/r", "--storage-driver", "vfs", "--runtime", "runc"}
 	out, err := exec.Command("podman", append(own, args...)...).CombinedOutput()
 	if err != nil {
