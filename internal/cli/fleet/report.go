@@ -29,6 +29,8 @@ type Export struct {
 	Path   string `json:"path"`
 	Bucket string `json:"bucket"`
 	Keys   string `json:"keys"` // the version has a wider filter if these are a section of a nested file
+
+	Watching bool `json:"watching,omitempty"` // the process keeps running, so it also has a live report
 }
 
 // key returns the key of the export's report. It starts with the host, so that a grant can confine a host to its own
@@ -44,6 +46,9 @@ type Outcome struct {
 	Error   string           `json:"error,omitempty"` // never has a value of a key
 	Version kvclient.Version `json:"version"`
 	Applied *uint64          `json:"applied"` // the last applied revision; nil if there is none since the export started
+
+	OtherFiles *int `json:"other_files,omitempty"` // files in an --in-place directory that the export did not write; nil if unknown
+	Reverted   bool `json:"reverted,omitempty"`    // with ReloadFailed: the earlier version is back
 }
 
 // report is the value of a key in the bucket of reports.
