@@ -17,7 +17,7 @@ import (
 //	6  conditional commands about servers; members decide when to reset an in-memory stream; a redirected plan
 //	   can keep a replica
 //	7  and later: see the constants below
-const Format = 14
+const Format = 15
 
 // FormatBase is the oldest cluster format that is compatible with this build. Given the same commands, a server of that
 // format stores the same records as this build, so their replicas can be compared. A feature of a later format is used
@@ -88,6 +88,8 @@ const (
 	FormatSafeLocks = 14 // locks never replace data, ignore delayed requests, and remove their own revisions
 
 	FormatFilterChecks = 14 // a transaction can check that a filter has no new keys
+
+	FormatIncrement = 15 // a key's number is changed by one command; see stream.KindIncrement
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
@@ -126,6 +128,7 @@ var Protections = []Protection{
 	{FormatSteps, "expiry and trimming in small steps, and strict resumes that are refused only for the watched keys"},
 	{FormatCompaction, "compaction of delete markers by the server, which buckets cannot enable yet"},
 	{FormatFilterChecks, "pruning imports that detect a key which is created at the same moment"},
+	{FormatIncrement, "increments in one request; clients use compare-and-swap until then"},
 }
 
 // FormatOf returns the format that a stream with this configuration requires.
