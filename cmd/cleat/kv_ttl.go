@@ -19,14 +19,18 @@ const keyTTLUsage = "the key's TTL; requires a bucket with --marker-ttl"
 func (k *kvCommand) addTTLFlag(cmd *cobra.Command, usage string) {
 	cmd.Flags().Var(cli.NewDuration(&k.ttl, 0), "ttl", usage)
 	cmd.PreRunE = func(*cobra.Command, []string) error {
-		if k.ttl < 0 {
+		switch {
+		case k.ttl < 0:
 			return cli.Usagef("invalid --ttl %v: a TTL cannot be negative; 0 means no expiry", k.ttl)
+		case k.ttl > 0 && k.ttl < time.Second:
+			return cli.Usagef("invalid --ttl %v: a key's TTL is at least 1s", k.ttl)
 		}
 		return nil
 	}
 }
 
-// warnOfExtendedTTL warns if the bucket has replaced the TTL of a write with a longer one.
+// warnOfExtendedTTL warns if a key will not live as long as --ttl says: the bucket has extended the TTL, or has a
+// shorter one of its own. Every command with addTTLFlag calls it after its write.
 func (r *clientRun) warnOfExtendedTTL(ctx context.Context, bucket string) {
 	if r.TTL == 0 {
 		return
@@ -35,7 +39,13 @@ func (r *clientRun) warnOfExtendedTTL(ctx context.Context, bucket string) {
 	if err != nil {
 		return // The write has succeeded, so the command must not fail.
 	}
-	if cfg := b.WriteConfig(ctx); cfg != nil && r.TTL < natskv.ShortestTTL(cfg) {
+	switch cfg := b.WriteConfig(ctx); {
+	case cfg == nil:
+	case cfg.MaxAge > 0 && cfg.MaxAge < r.TTL:
+		origin, _ := kv.BucketName(cfg.Name)
+		fmt.Fprintf(cli.Stderr, "cleat: warning: the key expires after %s, not %s, because the bucket's TTL is shorter\n  to raise it for all keys: %s\n",
+			shortDuration(cfg.MaxAge), shortDuration(r.TTL), r.Target.Command("cleat", "kv", "edit", origin, "--ttl", shortDuration(r.TTL)))
+	case r.TTL < natskv.ShortestTTL(cfg):
 		r.warnOfShortestTTL(cfg, fmt.Sprintf("the TTL is %s, not %s", shortDuration(natskv.ShortestTTL(cfg)), shortDuration(r.TTL)))
 	}
 }
