@@ -30,10 +30,17 @@ test("the timeline marks gaps, and undoes the first change after a long quiet ti
     await see("The list has a gap after this change");
     await see("outside the retention window");
     assert.equal(await page.getByText("--to").count(), 0);
-    await button("Undo from this change…").click();
     await see(`cleat kv rollback ${bucket} '>' --before 6 --from-backup TARGET`);
+    await button("Undo from this change…").click();
+    await page.getByRole("dialog").getByText(`cleat kv rollback ${bucket} '>' --before 6 --from-backup TARGET`).waitFor();
     await page.keyboard.press("Escape");
     await page.getByRole("dialog").waitFor({ state: "detached" });
+
+    // Revision 5 follows a gap, which may hide the start of a mistake.
+    await change(5).click();
+    await see("the mistake may have begun earlier");
+    await see(`cleat kv rollback ${bucket} '>' --before REVISION --from-backup TARGET`);
+    assert.equal(await page.getByText(/--to|--before 5/).count(), 0);
 
     await list.evaluate((el) => el.scrollTo(0, 0));
     await change(mistake).click();

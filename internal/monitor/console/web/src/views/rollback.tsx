@@ -11,17 +11,18 @@ import { ChangeList } from "./changes";
 
 const skippedShownMax = 20;
 
-export function RollbackDialog(p: { bucket: Bucket; pattern: string; at: Moment; name: string; onClose: () => void }) {
+export function RollbackDialog(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: boolean; name: string; onClose: () => void }) {
   const [attempt, setAttempt] = useState(0);
   const [reason, setReason] = useState(""); // It outlasts a failed attempt.
   return (
     <Dialog title={`Roll back ${p.pattern === ">" ? p.bucket.name : p.pattern} to ${p.name}`} wide onClose={p.onClose}>
+      {p.followsGap && <GapHint bucket={p.bucket} pattern={p.pattern} />}
       <Preview key={attempt} {...p} reason={reason} onReason={setReason} onAgain={() => setAttempt(attempt + 1)} />
     </Dialog>
   );
 }
 
-function Preview(p: { bucket: Bucket; pattern: string; at: Moment; reason: string; onReason: (reason: string) => void; onClose: () => void; onAgain: () => void }) {
+function Preview(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: boolean; reason: string; onReason: (reason: string) => void; onClose: () => void; onAgain: () => void }) {
   const { value: plan, error } = useLoad(() => planRollback(p.bucket, p.pattern, p.at), []);
   const [done, setDone] = useState(0);
   const action = useAction();
@@ -30,7 +31,7 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; reason: strin
     return (
       <>
         {error ? <Problem error={error} /> : <Loading text="Comparing with the present…" />}
-        {isOutside(error) && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={flag} />}
+        {isOutside(error) && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={p.followsGap ? "--before REVISION" : flag} />}
         <footer><button type="button" onClick={p.onClose}>Close</button></footer>
       </>
     );
@@ -88,9 +89,25 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; reason: strin
 export const isOutside = (error: unknown) => String(error).includes("outside the retention window");
 
 /** BackupHint names the command that reaches a moment which the bucket no longer has. Backups have no keys of a mirror. */
-export function BackupHint(p: { bucket: Bucket; pattern: string; flag: string }) {
+export function BackupHint(p: { bucket: Bucket; pattern: string; flag: string; undoes?: boolean }) {
   if (p.bucket.mirror) return null;
-  return <p class="quiet">A backup may have that state: <Command name="rollback" bucket={p.bucket} pattern={p.pattern} flags={`${p.flag} --from-backup TARGET`} /></p>;
+  return (
+    <p class="quiet">
+      {p.undoes ? "To undo a mistake and all later changes from a backup: " : "A backup may have that state: "}
+      <Command name="rollback" bucket={p.bucket} pattern={p.pattern} flags={`${p.flag} --from-backup TARGET`} />
+    </p>
+  );
+}
+
+/** GapHint sends the user to a backup's log, because a gap may hide the first changes of a mistake. */
+export function GapHint(p: { bucket: Bucket; pattern: string }) {
+  if (p.bucket.mirror) return null;
+  return (
+    <p class="quiet">
+      The list has a gap before this change, so the mistake may have begun earlier. First look for its start in a backup:{" "}
+      <Command name="log" bucket={p.bucket} pattern={p.pattern} flags="--from-backup TARGET" />
+    </p>
+  );
 }
 
 /** Command shows a command line for the keys that match a pattern. */

@@ -12,7 +12,7 @@ import { Retained } from "../parts/retained";
 import { Difference, Value } from "../parts/text";
 import { Empty, Loading, Problem, Since, Submit, useKeys, useLoad } from "../parts/ui";
 import { Events } from "./events";
-import { BackupHint, Command, isOutside, RollbackDialog } from "./rollback";
+import { BackupHint, Command, GapHint, isOutside, RollbackDialog } from "./rollback";
 
 export function TimelineView({ name, at }: { name: string; at: string | null }) {
   const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
@@ -119,7 +119,8 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
       {at !== null && (
         <section class="panel">
           <MomentPanel key={`${at} ${pattern}`} bucket={bucket} pattern={pattern} text={at} change={changes?.[selected]} onShow={show}
-            gap={changes && selected >= 0 ? gapAfter(stepOf(changes, selected)[0]) : null} />
+            gap={changes && selected >= 0 ? gapAfter(stepOf(changes, selected)[0]) : null}
+            followsGap={!!changes && selected >= 0 && !!gapBefore(stepOf(changes, selected)[1])} />
         </section>
       )}
     </main>
@@ -182,6 +183,7 @@ interface MomentProps {
   text: string;
   change: Entry | undefined; // the selected one
   gap: Revisions | null; // directly after it
+  followsGap: boolean;
   onShow: (moment: string | null) => void;
 }
 
@@ -209,7 +211,10 @@ function MomentPanel(p: MomentProps) {
       </div>
       <Problem error={error} />
       {p.gap && <p class="quiet">The list has a gap after this change, so it may not be the last good one. To undo a mistake, select the mistake itself.</p>}
-      {isOutside(error) && !p.gap && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={`--to '${parseMoment(p.text).time ?? p.text}'`} />}
+      {p.followsGap && <GapHint bucket={p.bucket} pattern={p.pattern} />}
+      {isOutside(error) && (p.change
+        ? <BackupHint bucket={p.bucket} pattern={p.pattern} flag={`--before ${p.followsGap ? "REVISION" : p.change.revision}`} undoes />
+        : <BackupHint bucket={p.bucket} pattern={p.pattern} flag={`--to '${parseMoment(p.text).time ?? p.text}'`} />)}
       {!state && !error && <Loading text="Reading the past…" />}
       {split && (
         <p class="problem" role="alert">
@@ -221,7 +226,7 @@ function MomentPanel(p: MomentProps) {
       {state && <Keys state={state} />}
       {state && rolling === "to" && <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={state.at} name={name} onClose={() => setRolling(null)} />}
       {p.change && rolling === "before" && (
-        <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={{ before: p.change.revision }}
+        <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={{ before: p.change.revision }} followsGap={p.followsGap}
           name={`the state before revision ${p.change.transaction || p.change.revision}`} onClose={() => setRolling(null)} />
       )}
     </>
