@@ -1,5 +1,5 @@
-// Package cleatkv adds locks, elections, leases, transactions, live views and sorted ranges to nats.go. It uses the
-// application's connection, and leaves gets, puts and the administration of buckets to nats.go.
+// Package cleatkv adds locks, elections, leases, transactions, counters, live views and sorted ranges to nats.go. It uses
+// the application's connection, and leaves gets, puts and the administration of buckets to nats.go.
 //
 //	nc, err := nats.Connect(urls, cleatkv.Failover())
 //	js, err := jetstream.New(nc)
@@ -54,8 +54,9 @@ func Failover() nats.Option {
 
 // Bucket is an open bucket. It holds no resources, and needs no closing.
 type Bucket struct {
-	core *natskv.Bucket
-	api  natskv.API
+	core     *natskv.Bucket
+	api      natskv.API
+	counters *natskv.Counters
 
 	singleGets *atomic.Bool // the user was denied a read of several keys, and each denial is logged
 }
@@ -71,6 +72,7 @@ func Open(ctx context.Context, js jetstream.JetStream, bucket string, options ..
 	if err != nil {
 		return nil, failed("open bucket "+bucket, err)
 	}
+	b.counters = natskv.NewCounters(b.core)
 	return b, nil
 }
 

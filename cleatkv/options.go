@@ -25,6 +25,12 @@ type PutOption interface {
 	forPut()
 }
 
+// IncrementOption is an option of [Bucket.Increment]: [TTL].
+type IncrementOption interface {
+	option
+	forIncrement()
+}
+
 // UpdateOption is an option of [Bucket.Update]: [Lock.Fence] or [Message].
 type UpdateOption interface {
 	option
@@ -39,6 +45,7 @@ type TTL time.Duration
 func (t TTL) apply(s *settings) { s.ttl, s.hasTTL = time.Duration(t), true }
 func (TTL) forHold()            {}
 func (TTL) forPut()             {}
+func (TTL) forIncrement()       {}
 
 // SwitchServers lets the bucket reconnect the connection when its server answers pings but cannot reach the cluster.
 // Without it, the server closes the connection after about five seconds, which a lock with the default TTL may not

@@ -67,8 +67,8 @@ func (c *call) keyHeader(op kv.Operation, p preconditions) (nats.Header, error) 
 
 // writeHeader returns the NATS headers for the request's headers and its parameters ttl and message.
 func (c *call) writeHeader() (nats.Header, error) {
-	if c.bucket.Info.Config.Mirror != nil && len(c.query) > 0 { // Whether the write would honor them depends on the origin's settings.
-		return nil, failf(http.StatusBadRequest, "bucket %s is a mirror: send a write with ttl or message to its origin", c.bucket.Name)
+	if c.bucket.Info.Config.Mirror != nil && len(c.query) > 0 {
+		return nil, c.mirrorRefusal()
 	}
 	if err := c.refuseHeaders("the steps of a transaction", header.BatchID, header.Rollup); err != nil {
 		return nil, err
@@ -88,6 +88,11 @@ func (c *call) writeHeader() (nats.Header, error) {
 		h.Set(api.HeaderMessage, message)
 	}
 	return h, err
+}
+
+// mirrorRefusal refuses the parameters ttl and message, because their effect depends on the settings of the origin.
+func (c *call) mirrorRefusal() error {
+	return failf(http.StatusBadRequest, "bucket %s is a mirror: send a write with ttl or message to its origin", c.bucket.Name)
 }
 
 func parseTTL(text string) (time.Duration, error) {

@@ -54,6 +54,7 @@ type call struct {
 	reply   string
 	by      authz.Sender    // the client that sent the request; unused if another server forwarded it
 	via     *forward.Origin // the server that sent the request here, which gets the reply; nil for a client of ours
+	out     *broker.Batch   // of the client's goroutine, and valid only until dispatch returns
 	body    []byte
 	head    []byte // header of the reply, unless it is a refusal
 	telling bool   // the reply is to tell which stream it is about, see consumerCall.identify

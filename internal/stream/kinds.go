@@ -113,6 +113,11 @@ const (
 	KindSafeAcquire Kind = 74 // see Acquire
 	KindSafeRelease Kind = 75 // see Release
 	KindLockSweep   Kind = 76 // remove the revisions and ids of released locks that are due as of the stamp
+
+	// KindIncrement stores a put of a key's number plus an amount. It is encoded like KindPublish, with this as data:
+	//
+	//	| amount 8, big endian | zeros 12 |
+	KindIncrement Kind = 90
 )
 
 // kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
@@ -234,6 +239,9 @@ func init() {
 		KindSafeRelease: {name: "SafeRelease", format: 14, work: cheap, stores: never,
 			apply: withSafeLocks(as(KindSafeRelease, (*apply).releaseCommand))},
 		KindLockSweep: {name: "LockSweep", format: 14, stores: never, apply: withSafeLocks((*apply).applyLockSweep)},
+
+		KindIncrement: {name: "Increment", format: 15, messages: oneMessage, scope: itsKey,
+			apply: decoded(decodePublish, (*apply).increment)},
 	}
 }
 

@@ -35,15 +35,24 @@ func (c *Sender) Decide(r *Request) (refused *api.Error) {
 	if r.kind.keys != nil {
 		r.kind.keys(r)
 	}
-	if c.grants != nil {
-		refused = c.byGrants(r)
-	} else {
-		refused = c.bySubjects(r)
+	refused = c.permits(r)
+	if refused == nil && r.kind.reveals { // A combined action would be satisfied by either permission.
+		r.action = grant.Read
+		refused = c.permits(r)
+		r.action = r.kind.action
 	}
 	if refused != nil {
 		return refused
 	}
 	return c.sideEffects(r)
+}
+
+// permits authorizes the request's action on its keys.
+func (c *Sender) permits(r *Request) *api.Error {
+	if c.grants != nil {
+		return c.byGrants(r)
+	}
+	return c.bySubjects(r)
 }
 
 // bySubjects authorizes a request by subject permissions. It permits an extension request ($JS.API.CLEAT) only for keys
@@ -76,12 +85,13 @@ func (c *Sender) bySubjects(r *Request) *api.Error {
 func (r *Request) purgeSubject() string { return api.Prefix + "STREAM.PURGE." + r.stream }
 
 // readsByExtension reports whether the sender may read the request's keys with an extension request. It may if it can
-// read them with a standard request, or if one of its permissions names the extension explicitly.
+// read them with a standard request, or if one of its permissions names the extension explicitly. Naming a write does not
+// grant the read that it implies.
 func (c *Sender) readsByExtension(r *Request) bool {
 	if c.denied(directPrefix + r.stream + "." + r.filters[0]) {
 		return false
 	}
-	if c.namesExtension(r) {
+	if !r.kind.reveals && c.namesExtension(r) {
 		return true
 	}
 	for _, request := range readRequests(r.stream, r.filters[0], false) {

@@ -57,6 +57,11 @@ func (l *Link) RefuseLocks() { l.refusesLocks = true }
 
 var errLocksUnchecked = api.ErrLockUnsupported.With("the leaf node does not check its users' lock requests; upgrade it to cleat 0.6")
 
+// errIncrementsUnchecked is for a cleat leaf node that may pass on requests that it does not know. With this code,
+// clients fall back to standard requests.
+var errIncrementsUnchecked = &api.Error{Code: 412, ErrCode: api.ErrRequiredAPILevel.ErrCode,
+	Description: "the leaf node does not check its users' increments; upgrade it"}
+
 // Admit authorizes a message that is about to cross the link. The caller has checked its subject against the deny list.
 func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
 	if l.by.rights == nil && (l.unchecked == "" && !l.refusesLocks || !strings.Contains(subj, ".CLEAT.")) {
@@ -71,6 +76,9 @@ func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
 	refused := by.Decide(&r)
 	if l.refusesLocks && strings.HasPrefix(r.subject, api.Prefix+api.LockSubject) {
 		refused = errLocksUnchecked
+	}
+	if l.refusesLocks && l.unchecked == "" && r.kind != nil && r.kind.reveals {
+		refused = errIncrementsUnchecked
 	}
 	if refused == nil && l.unchecked != "" && r.extension() {
 		refused = l.fromUnchecked(&r)

@@ -41,6 +41,7 @@ type kind struct {
 	owned    bool       // the request uses consumers, so a user with grants is limited to its own
 	declares bool       // any grant permits the request if it changes nothing; see Restriction.Declare
 	purges   bool       // the request stands for stream purges, so the subject permissions for those apply too
+	reveals  bool       // the reply to a write has the key's value, so the sender must also be allowed to read it
 	reply    replyForm  // the format of an error reply
 	refusal  *api.Error // if set, replaces the error for a sender whose subject permissions lack the action
 }
@@ -58,6 +59,7 @@ var kinds = []kind{
 	{subject: "DIRECT.GET.*.>", action: grant.Read, reply: statusReply},
 	{subject: "DIRECT.GET.*", action: grant.Read, keys: getKeys, reply: statusReply},
 	{subject: "STREAM.MSG.GET.*", action: grant.Read, keys: getKeys},
+	{subject: api.IncrementSubject + "*.>", byBucket: true, action: grant.Write, reveals: true},
 	{subject: "CLEAT.LEASE.RENEW.*.*", byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseUseDenied},
 	{subject: api.LockSubject + "ACQUIRE.*.>", byBucket: true, action: grant.Write},
 	{subject: api.LockSubject + "RELEASE.*.>", byBucket: true, action: grant.Write},

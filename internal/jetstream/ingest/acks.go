@@ -26,15 +26,16 @@ type turn struct {
 type ack struct {
 	account   *broker.Account
 	reply     string
-	end       int // the end offset of its body in buf; the body starts at the previous ack's end
+	private   bool // see heldAck.private
+	end       int  // the end offset of its body in buf; the body starts at the previous ack's end
 	republish []*stream.Republished
 }
 
-// add takes one acknowledgement (if reply is not empty) and messages to publish.
-func (r *Acks) add(a *broker.Account, reply string, p *api.PubAck, republish []*stream.Republished) {
+// add takes one acknowledgement (if its reply is not empty) and messages to publish.
+func (r *Acks) add(a *broker.Account, one *heldAck) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.addLocked(a, reply, p, republish)
+	r.addLocked(a, one)
 }
 
 // addAll takes the acknowledgements of one stream's turn.
@@ -45,25 +46,27 @@ func (r *Acks) addAll(a *broker.Account, all []heldAck) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range all {
-		r.addLocked(a, all[i].reply, &all[i].ack, all[i].republish)
+		r.addLocked(a, &all[i])
 	}
 }
 
-func (r *Acks) addLocked(a *broker.Account, reply string, p *api.PubAck, republish []*stream.Republished) {
+func (r *Acks) addLocked(a *broker.Account, one *heldAck) {
 	t := r.next
 	if t == nil {
 		t = r.take()
 		r.next = t
 	}
-	if reply != "" {
-		t.buf = p.AppendJSON(t.buf)
+	if one.private != nil {
+		t.buf = append(t.buf, one.private...)
+	} else if one.reply != "" {
+		t.buf = one.ack.AppendJSON(t.buf)
 	}
-	t.acks = append(t.acks, ack{account: a, reply: reply, end: len(t.buf), republish: republish})
+	t.acks = append(t.acks, ack{account: a, reply: one.reply, private: one.private != nil, end: len(t.buf), republish: one.republish})
 }
 
 // Republish queues copies of stored messages for a stream's republish subjects.
 func (r *Acks) Republish(a *broker.Account, all []*stream.Republished) {
-	r.add(a, "", &api.PubAck{}, all)
+	r.add(a, &heldAck{republish: all})
 }
 
 func (r *Acks) take() *turn {
@@ -87,7 +90,11 @@ func (r *Acks) Send() {
 	begin := 0
 	for i := range t.acks {
 		a := &t.acks[i]
-		if a.reply != "" {
+		switch {
+		case a.reply == "":
+		case a.private:
+			a.account.PublishPrivate(&t.out, a.reply, "", nil, t.buf[begin:a.end])
+		default:
 			a.account.Publish(&t.out, a.reply, "", nil, t.buf[begin:a.end])
 		}
 		for _, m := range a.republish {
@@ -107,6 +114,7 @@ func (r *Acks) Send() {
 type heldAck struct {
 	reply     string
 	ack       api.PubAck
+	private   []byte // if set, it is sent instead of ack; it has a key's value, see broker.ContentPrivate
 	republish []*stream.Republished
 }
 
@@ -118,7 +126,12 @@ type heldAcks struct {
 	stopped bool // no notification will follow, so nothing is held
 }
 
-func (g *Handler) hold(a heldAck) {
+// acknowledge queues the acknowledgement of a write. far is set if another server has applied it.
+func (g *Handler) acknowledge(a heldAck, far bool) {
+	if far {
+		g.opts.Acks.add(g.opts.Account, &a)
+		return
+	}
 	g.held.Lock()
 	g.held.waiting = append(g.held.waiting, a)
 	stopped := g.held.stopped

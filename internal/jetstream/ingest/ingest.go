@@ -62,6 +62,8 @@ type Handler struct {
 	// they are not called concurrently.
 	subs []*broker.Sub
 
+	subjects atomic.Pointer[[]string] // those of subs, for Increment
+
 	// transform is the stream's, or nil. The state machine applies it; admission uses it to find the stored subject.
 	transform atomic.Pointer[subject.Transform]
 
@@ -104,6 +106,7 @@ func (g *Handler) Updated() {
 // listen subscribes to the subjects, and closes the other subscriptions. It runs on a goroutine that configures the
 // streams of all accounts, so it must take linear time.
 func (g *Handler) listen(subjects []string) {
+	g.subjects.Store(&subjects)
 	if slices.EqualFunc(g.subs, subjects, func(sub *broker.Sub, subj string) bool { return sub.Subject() == subj }) {
 		return
 	}
@@ -250,9 +253,5 @@ func (w *publishWaiter) Done(result any, err error) {
 	if r.Err == nil {
 		p.Batch, p.Count = batch, count
 	}
-	if r.Far {
-		h.opts.Acks.add(h.opts.Account, reply, &p, r.Republish)
-		return
-	}
-	h.hold(heldAck{reply, p, r.Republish})
+	h.acknowledge(heldAck{reply: reply, ack: p, republish: r.Republish}, r.Far)
 }

@@ -1,0 +1,19 @@
+package kvclient
+
+import (
+	"context"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// Increment adds to the number in a key, with the client's Message and TTL; see natskv.Counters.
+func (w *Writer) Increment(ctx context.Context, key string, amount int64) (natskv.Counted, error) {
+	c := w.client
+	c.Tolerate(api.IncrementSubject)
+	counted, err := natskv.NewCounters(w.bucket).Increment(ctx, key, api.IncrementRequest{Amount: &amount, TTL: c.TTL, Message: c.Message})
+	if counted.Adopted && c.Warn != nil {
+		c.Warn("key " + key + " no longer belongs to the connection that wrote it, because the increment fell back to a put")
+	}
+	return counted, err
+}

@@ -1,0 +1,67 @@
+package httpapi
+
+import (
+	"net/http"
+	"strconv"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// counterRecord is the reply to an increment.
+type counterRecord struct {
+	keyRecord
+	Value int64 `json:"value"`
+}
+
+func (c *call) increment() error {
+	q, err := c.incrementRequest()
+	if err != nil {
+		return err
+	}
+	c.ignoreViolations() // A user who may not send the request falls back to compare-and-swap.
+	counted, err := natskv.NewCounters(c.bucket).Increment(c.ctx, c.key, q)
+	switch {
+	case natskv.HasCode(err, api.ErrNotInteger.ErrCode, api.ErrIncrementOverflow.ErrCode, api.ErrIncrementOfLock.ErrCode):
+		return failure{http.StatusConflict, err}
+	case err != nil:
+		return unlessUnknown(natskv.Violation(err))
+	}
+	c.setETag(counted.Revision)
+	writeJSON(c.w, http.StatusOK, counterRecord{keyRecord{c.key, counted.Revision}, counted.Value})
+	return nil
+}
+
+// incrementRequest reads the parameters. It refuses a body and the headers of a put, because ignoring them would add
+// another amount than the client means, or make it believe that a retry is safe.
+func (c *call) incrementRequest() (q api.IncrementRequest, err error) {
+	refused := append([]string{"If-Match", "If-None-Match", header.MsgID, header.TTL, api.HeaderLease, api.HeaderMessage}, conditionHeaders...)
+	if err := c.refuseHeaders("the parameters amount, ttl and message, or a put", refused...); err != nil {
+		return q, err
+	}
+	if n, _ := c.r.Body.Read(make([]byte, 1)); n > 0 {
+		return q, failf(http.StatusBadRequest, "an increment has no body: use the parameter amount")
+	}
+	if c.query.Has("amount") {
+		amount, err := strconv.ParseInt(c.query.Get("amount"), 10, 64)
+		if err != nil {
+			return q, failf(http.StatusBadRequest, "invalid amount %q: use a 64-bit integer, as in 5 or -5", c.query.Get("amount"))
+		}
+		q.Amount = &amount
+	}
+	if c.bucket.Info.Config.Mirror != nil && (c.query.Has("ttl") || c.query.Has("message")) {
+		return q, c.mirrorRefusal()
+	}
+	if c.query.Has("ttl") {
+		h := nats.Header{}
+		if err := c.setTTL(h, c.query.Get("ttl")); err != nil {
+			return q, err
+		}
+		q.TTL = header.ParseTTL(h.Get(header.TTL))
+	}
+	q.Message, err = c.message()
+	return q, err
+}

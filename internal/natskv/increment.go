@@ -1,0 +1,146 @@
+package natskv
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// counterRouteLasts is how long a counterRoute is used before it is looked up again. An upgrade, a new permission or the
+// promotion of a mirror therefore takes effect within that time.
+const counterRouteLasts = time.Minute
+
+// errNotIncremented wraps a timeout or a lost connection that occurred before the increment was sent.
+var errNotIncremented = &Kind{ClassUnavailable, "the increment was not sent"}
+
+// Counters increments the keys of a bucket. It is safe for concurrent use.
+type Counters struct {
+	bucket *Bucket
+	route  atomic.Pointer[counterRoute]
+}
+
+// counterRoute says where and how increments are sent.
+type counterRoute struct {
+	origin     *Bucket
+	native     bool // the server takes api.IncrementRequest from this user
+	found      time.Time
+	reconnects uint64 // of the connection, when it was found
+}
+
+// Counted is the result of an increment.
+type Counted struct {
+	Value    int64
+	Revision uint64
+	// Adopted is set if the fallback has moved an ephemeral key to this connection. Only the server can keep its owner.
+	Adopted bool
+}
+
+// NewCounters returns the counters of a bucket. Those of a mirror are in its origin.
+func NewCounters(b *Bucket) *Counters { return &Counters{bucket: b} }
+
+// Increment adds to the number in a key. It falls back to compare-and-swap if the server does not know the request, or
+// the user may not send it. After an error, the increment may still have been applied, unless NoEffect(err) is true.
+func (c *Counters) Increment(ctx context.Context, key string, q api.IncrementRequest) (Counted, error) {
+	if !kv.ValidKey(key) {
+		return Counted{}, jetstream.ErrInvalidKey
+	}
+	if refused := kv.CheckIncrement(key, &q); refused != nil {
+		return Counted{}, replyOf(refused)
+	}
+	r, err := c.lookUp(ctx, key)
+	if err != nil {
+		return Counted{}, notSent(err)
+	}
+	if r.native {
+		var reply api.IncrementResponse
+		err = r.origin.js.Request(ctx, r.origin.incrementSubject(key), &q, &reply)
+		if err == nil && reply.Revision == 0 {
+			return Counted{}, errors.New("the reply to an increment has no revision")
+		}
+		if !lacksIncrements(err) {
+			c.route.Store(&r)
+			return Counted{Value: reply.Value, Revision: reply.Revision}, err
+		}
+		r.native = false
+	}
+	counted, err := r.origin.incrementBySwap(ctx, key, &q)
+	if err == nil { // A key that the user may not write says nothing about the others.
+		c.route.Store(&r)
+	}
+	return counted, err
+}
+
+// lookUp returns the route for an increment of a key.
+func (c *Counters) lookUp(ctx context.Context, key string) (r counterRoute, err error) {
+	reconnects := c.bucket.Conn().Stats().Reconnects
+	if known := c.route.Load(); known != nil && known.reconnects == reconnects && time.Since(known.found) < counterRouteLasts {
+		return *known, nil
+	}
+	r = counterRoute{found: time.Now(), reconnects: reconnects}
+	if r.origin, err = c.bucket.writeTarget(ctx); err != nil || !r.origin.reportsHistory {
+		return r, err
+	}
+	// Extension concludes from silence that a request is unknown, so it must never carry a real increment.
+	err = r.origin.js.Extension(ctx, r.origin.incrementSubject(key), r.origin.Info.Config.Name, &api.IncrementRequest{Probe: true}, nil)
+	if r.native = err == nil; lacksIncrements(err) {
+		return r, nil
+	}
+	return r, err
+}
+
+// writeTarget returns the bucket that takes b's writes: b itself, or a mirror's origin, which may be in another domain.
+func (b *Bucket) writeTarget(ctx context.Context) (_ *Bucket, err error) {
+	if b.Info.Config.Mirror != nil {
+		if b, err = b.Reopen(ctx); err != nil { // It may have been promoted.
+			return nil, err
+		}
+	}
+	m, js := b.Info.Config.Mirror, b.js
+	if m == nil {
+		return b, nil
+	}
+	if m.External != nil && m.External.APIPrefix != "" {
+		if js.JetStream, err = jetstream.NewWithAPIPrefix(b.Conn(), m.External.APIPrefix, jetstream.WithDefaultTimeout(js.Timeout())); err != nil {
+			return nil, err
+		}
+	}
+	name := strings.TrimPrefix(m.Name, kv.StreamName(""))
+	origin, err := Open(ctx, js, name)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("mirror %s passes increments on to its origin %s: %w", b.Name, name, err)
+	case origin.Info.Config.Mirror != nil:
+		return nil, errNoWrites.Errorf("%w: write to the bucket at the start of the chain", ErrMirrorOfMirror)
+	}
+	return origin, nil
+}
+
+var errNoWrites = &Kind{ClassInvalid, "the bucket accepts no writes"}
+
+func (b *Bucket) incrementSubject(key string) string {
+	return api.IncrementSubject + b.Name + "." + key
+}
+
+// lacksIncrements reports whether an error proves that an increment had no effect, and that standard requests may work.
+func lacksIncrements(err error) bool { return NoSuchRequest(err) || Denied(err) }
+
+// notSent converts the error of a step that precedes the write, so that NoEffect is true for it.
+func notSent(err error) error {
+	if NoEffect(err) {
+		return err
+	}
+	return errNotIncremented.Errorf("%s: %w", errNotIncremented.Text, err)
+}
+
+// replyOf returns an error as the server would have sent it.
+func replyOf(e *api.Error) error {
+	return &jetstream.APIError{Code: e.Code, ErrorCode: jetstream.ErrorCode(e.ErrCode), Description: e.Description}
+}

@@ -1,0 +1,143 @@
+package stream
+
+import (
+	"encoding/binary"
+	"fmt"
+	"strconv"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/storage"
+)
+
+// counterBytesMax is the length of the longest counter.
+const counterBytesMax = len("-9223372036854775808")
+
+// EncodeIncrement returns a KindIncrement command. block is the header of the put that will store the result. The
+// amount is padded to the length of the longest result, so that quotas need no rule for this kind.
+func EncodeIncrement(subject string, block []byte, amount int64) []byte {
+	var data [counterBytesMax]byte
+	binary.BigEndian.PutUint64(data[:], uint64(amount))
+	command := append(make([]byte, 0, 1+messageLen(subject, block, data[:])), byte(KindIncrement))
+	return appendMessage(command, subject, block, data[:])
+}
+
+// increment stores a put of the key's number plus the amount. The result has the new number as Value.
+func (a *apply) increment(parts publishParts, r *Result) error {
+	if len(parts.data) != counterBytesMax {
+		return errCommand
+	}
+	if a.set == nil || a.set.Config.Restoring() {
+		r.Err = api.ErrUnavailable
+		return nil
+	}
+	if r.Err = a.set.Config.CheckIncrement(); r.Err != nil {
+		return nil
+	}
+	name, amount := string(parts.subject), int64(binary.BigEndian.Uint64(parts.data))
+	prior, err := a.liveValue(name, r)
+	if err != nil || r.Err != nil {
+		return err
+	}
+	p := &publish{publishParts: parts}
+	if p.data, r.Err = a.sum(name, &prior, amount); r.Err != nil {
+		return nil
+	}
+	a.keepLifetime(p, name, &prior)
+	if ok, err := a.admit(p, r); err != nil || !ok {
+		return err
+	}
+	r.Value = string(p.data)
+	return a.store(p, r)
+}
+
+// liveValue returns the value that a get of a key would return, or a message with sequence 0. It first removes the
+// key's expired revisions, so the result is the same whether or not that has happened yet.
+func (a *apply) liveValue(name string, r *Result) (storage.Message, error) {
+	for expired := false; ; expired = true {
+		key, ok := a.tx.Subject(name)
+		if !ok {
+			return storage.Message{}, nil
+		}
+		m, err := a.tx.Load(key.Last)
+		if err != nil {
+			return m, fmt.Errorf("stream: load message %d: %w", key.Last, err)
+		}
+		switch at := a.set.expiresAt(&m); {
+		case header.IsMarker(m.Header) && (at == 0 || at > a.stamp):
+			return storage.Message{}, nil
+		case at == 0 || at > a.stamp:
+			return m, nil
+		case expired: // It has more expired revisions than one command removes.
+			r.Err = api.ErrUnavailable
+			return m, nil
+		}
+		if _, err := a.expireNewest(name, r); err != nil {
+			return m, err
+		}
+	}
+}
+
+// sum returns the new value of a key whose value is prior.
+func (a *apply) sum(name string, prior *storage.Message, amount int64) ([]byte, *api.Error) {
+	var n int64
+	ok := true
+	if prior.Seq != 0 {
+		n, ok = kv.ParseCounter(prior.Data)
+	}
+	switch {
+	case a.belongsToLock(name, prior):
+		return nil, api.ErrIncrementOfLock
+	case !ok:
+		return nil, api.ErrNotInteger
+	case a.awaitsLease(name, prior):
+		return nil, api.ErrUnavailable
+	}
+	if n, ok = kv.AddCounter(n, amount); !ok {
+		return nil, api.ErrIncrementOverflow
+	}
+	return strconv.AppendInt(nil, n, 10), nil
+}
+
+// belongsToLock reports whether a key is a lock with a holder or a waiter, including holders that use ordinary writes.
+func (a *apply) belongsToLock(name string, prior *storage.Message) bool {
+	if l := a.s.locks.byKey[name]; l != nil && l.first() != nil || claimTTL(prior.Header) > 0 {
+		return true
+	}
+	if !header.Has(prior.Header, api.HeaderLease) {
+		return false
+	}
+	guard := newestIn(a.tx, name+kv.LockGuardSuffix)
+	return parseGuard(guard.Header, guard.Data).TTL > 0
+}
+
+// awaitsLease reports whether a promoted mirror has yet to recreate the key's lease; see applyAdoptLeases.
+func (a *apply) awaitsLease(name string, prior *storage.Message) bool {
+	span := a.lineage.Unleased
+	if span == (api.SeqSpan{}) || prior.Seq < span.First() || prior.Seq > span.Last() || a.leaseTable().byKey[name] != nil {
+		return false
+	}
+	_, _, leased := a.leaseOf(prior.Header)
+	return leased
+}
+
+// keepLifetime adds the TTL and the lease of the key's value to the put that replaces it. They are stored in its
+// header, where the next write, mirrors and backups find them.
+func (a *apply) keepLifetime(p *publish, name string, prior *storage.Message) {
+	if prior.Seq == 0 {
+		return
+	}
+	if text := header.Get(prior.Header, header.TTL); len(text) > 0 && a.set.Config.AllowMsgTTL && !header.Has(p.header, header.TTL) {
+		if _, ok := parseTTL(text); ok {
+			p.header = header.Add(p.header, header.TTL, string(text))
+			p.bare = true // As with a kept TTL, the line does not count against the size of a value.
+		}
+	}
+	// The proposer has named its own session if the key is ephemeral. That applies only to a key without an owner.
+	if e := a.leaseTable().byKey[name]; e != nil && e.Session() {
+		p.header = header.Set(p.header, api.HeaderSession, e.ID)
+	} else if e != nil {
+		p.header = header.Add(header.Remove(p.header, api.HeaderSession), api.HeaderLease, e.ID)
+	}
+}
