@@ -70,6 +70,10 @@ func (r *release) contents(p platform, licences string) files.Contents {
 		plain(filepath.Join(r.source, "LICENSE"), "/usr/share/doc/cleat/copyright", 0o644),
 		plain(licences, "/usr/share/doc/cleat/LICENSES.txt", 0o644),
 	}
+	scripts, _ := filepath.Glob(filepath.Join(r.source, "deploy", "reload", "*.sh")) // The pattern is valid.
+	for _, script := range scripts {
+		all = append(all, plain(script, "/usr/share/cleat/reload/"+filepath.Base(script), 0o755))
+	}
 	pages, _ := filepath.Glob(filepath.Join(r.source, "docs", "*.md")) // The pattern is valid.
 	for _, page := range pages {
 		all = append(all, plain(page, "/usr/share/doc/cleat/"+filepath.Base(page), 0o644))

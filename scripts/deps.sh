@@ -122,15 +122,16 @@ fi
 python_environments
 
 # What the pages for users call, and few machines lack.
-for tool in curl openssl; do
-  command -v "$tool" >/dev/null || debian "$tool" "the test of the guide will fail" "$tool"
+for tool in curl jq openssl socat; do
+  command -v "$tool" >/dev/null || debian "$tool" "the tests of the manual will fail" "$tool"
 done
 command -v mkfs.btrfs >/dev/null || debian mkfs.btrfs "the chaos suite fullvolume will fail" btrfs-progs
 command -v mkfs.xfs >/dev/null || debian mkfs.xfs "the chaos suite fullvolume will fail" xfsprogs
 [ -e /usr/include/nats/nats.h ] || debian "the NATS library for C" "its tests will be skipped" libnats-dev gcc libc6-dev
-command -v haproxy >/dev/null || debian HAProxy "make chaos SUITE=failover will fail" haproxy
+command -v haproxy >/dev/null || debian HAProxy "the delivery tests will be skipped, and the suite failover will fail" haproxy
 unpack prometheus usr/bin/prometheus usr/bin/promtool
 unpack nginx usr/sbin/nginx
+conda traefik traefik "its delivery tests will be skipped" traefik=3.7.1
 conda seaweedfs weed "the backup drill will be skipped" seaweedfs=4.18
 command -v chromium >/dev/null || command -v google-chrome >/dev/null ||
   debian Chromium "the tests of the web console will be skipped" chromium

@@ -14,7 +14,8 @@ jobs:
     runs-on: ubuntu-latest
     container:
       image: node:20-bookworm # .ci/run installs Debian packages as root.
-      options: --init # Tests wait for orphaned processes to be reaped.
+      # Tests wait for orphaned processes to be reaped, and test/files gives each host a mount namespace.
+      options: --init --cap-add SYS_ADMIN --security-opt apparmor=unconfined
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
@@ -23,7 +24,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
-      - uses: mamba-org/setup-micromamba@v2 # scripts/deps.sh installs SeaweedFS with it.
+      - uses: mamba-org/setup-micromamba@v2 # scripts/deps.sh installs SeaweedFS and Traefik with it.
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
