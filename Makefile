@@ -5,7 +5,7 @@ GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 ACTIONLINT  := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 8a3850e5
+FROM        ?= 30f64f10
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 8f7d213,$(FROM)),,|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
@@ -29,6 +29,7 @@ help: ## List the commands.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-9s %s\n", $$1, $$2 }' Makefile
 
 build: ## Build the one binary, bin/cleat.
+	@test -e bin/cleat || echo "The first build takes several minutes, and prints nothing but its downloads. Later builds take seconds."
 	CGO_ENABLED=0 go build -trimpath -o bin/cleat ./cmd/cleat
 
 run: build ## Build and start a server: embedded storage, no configuration.
@@ -49,8 +50,11 @@ check: ## A few minutes: the server and the tool without clusters, and the Go cl
 
 test: deps ## The short form of the Go tests with assertions on, and the Go, JavaScript, Python and C clients.
 	go build -o bin/test/cleat ./cmd/cleat
-	CLEAT="$(CURDIR)/bin/test/cleat" scripts/clients.sh test
-	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -timeout 30m -skip '^TestProduction$$' ./...
+	@# The tests of the lock packages mostly wait, so they run beside the Go tests.
+	CLEAT="$(CURDIR)/bin/test/cleat" scripts/clients.sh test >bin/test/clients.log 2>&1 & clients=$$!; \
+	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -timeout 30m -skip '^TestProduction$$' ./...; \
+	status=$$?; wait $$clients || { cat bin/test/clients.log; echo "the tests of the lock packages failed"; exit 1; }; \
+	echo "The tests of the lock packages passed; see bin/test/clients.log."; exit $$status
 
 nightly: build deps ## All long suites, or those in PARTS. Takes hours, and needs root.
 	scripts/deps.sh nightly
@@ -64,7 +68,7 @@ lint: deps ## Formatting and static analysis.
 	scripts/clients.sh lint
 
 api: ## Check that the public Go packages are compatible with the last release.
-	scripts/apidiff.sh 8a3850e5
+	scripts/apidiff.sh 30f64f10
 
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
 	scripts/race.sh $(RACE)

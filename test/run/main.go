@@ -6,6 +6,8 @@
 // and nothing of what passed; after half a minute without a line it says what it is at. Before the last line it repeats what the
 // failed tests said, without the logs, for whoever sees only the end. It exits with 1 unless everything passed and something did.
 //
+// After a run of more than a minute, it also prints how long no test was running, which is compile time, and the slowest tests.
+//
 // With CI=true a skipped test counts as failed, unless effort.Long has deferred it to "make nightly" or skips.txt lists it.
 // With -v, all output is printed as it arrives.
 package main
@@ -38,6 +40,7 @@ func main() {
 		fatal(err)
 	}
 	r := newReport(os.Stdout)
+	r.times.begin(time.Now())
 	r.strict = os.Getenv("CI") == "true"
 	r.verbose = slices.Contains(os.Args, "-v")
 	go r.tellProgress(time.Now()) // Until the process ends.
@@ -61,6 +64,7 @@ type event struct {
 	Action, Package, ImportPath, Test, Output string
 	FailedBuild                               string
 	Elapsed                                   float64
+	Time                                      time.Time
 }
 
 type test struct{ pkg, name string }
@@ -80,6 +84,7 @@ type report struct {
 	output                  map[test][]string // of tests and packages that still run, and of builds
 	blamed                  map[string]bool   // packages of which a test failed
 	summary                 []string          // the failures in short
+	times                   timing
 }
 
 func newReport(w io.Writer) *report {
@@ -135,6 +140,7 @@ func (r *report) read(events io.Reader) error {
 func (r *report) add(e event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.times.add(e)
 	of := test{e.Package, e.Test}
 	switch e.Action {
 	case "start", "run":
@@ -231,6 +237,7 @@ func (r *report) endPackage(e event) {
 }
 
 func (r *report) close() {
+	r.times.write(r.w)
 	for _, line := range r.summary {
 		fmt.Fprintln(r.w, line)
 	}
