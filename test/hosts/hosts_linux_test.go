@@ -123,6 +123,26 @@ func (s *site) upgradeServers(w *writer, hosts ...string) {
 	}
 }
 
+// The last release sets up the cluster. The workstation is upgraded first, and manages old and new servers.
+func TestUpgradeFrom08(t *testing.T) {
+	s := newSite(t)
+	if *latest == "" {
+		t.Fatal("name the binary of version 0.8 with -latest")
+	}
+	s.version = "0.8.0"
+	s.pack(*latest, s.version)
+	w := s.setUp()
+	s.run("ws", upgrade)
+	s.upgradeServers(w, "n1")
+	s.run("ws", "cleat init prod --rotate-password backup; prod/apply.sh --restart")
+	s.upgradeServers(w, "n2", "n3")
+	s.await("ws", `cleat cluster upgrade status --context prod/contexts/admin.json -o jsonl | grep -F '"inactive":[]'`)
+	s.follow("Use it, and test the backup")
+	s.follow("Users and passwords")
+	s.reboot()
+	w.check()
+}
+
 // newSiteOf06 sets up the workstation, the directory and the servers with version 0.6.
 func newSiteOf06(t *testing.T) (*site, *writer) {
 	s := newSite(t)

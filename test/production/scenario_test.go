@@ -22,7 +22,7 @@ import (
 )
 
 var (
-	released = flag.String("released", "", "the `binary` of version 0.5, to start with a rolling upgrade from it")
+	released = flag.String("released", "", "the `binary` of the last release, to start with a rolling upgrade from it")
 	fullDisk = flag.Bool("full-disk", false, "fill a server's disk; needs root on Linux")
 )
 
@@ -72,7 +72,7 @@ func TestProduction(t *testing.T) {
 		s.apps.stop()
 		s.apps.start()
 		s.aged.stop()
-		s.aged.start(s.Servers[0].Command == nil) // A released server stalls when such watchers resume.
+		s.aged.start(s.Servers[0].Command == nil) // Servers of 0.5 stall when such watchers resume.
 		if t.Logf("%s: %.0f s; %s", step.name, time.Since(began).Seconds(), s.apps); t.Failed() {
 			return
 		}
