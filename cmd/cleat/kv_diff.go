@@ -222,7 +222,7 @@ func (o *diffOptions) sidesOfFile(ctx context.Context, r *clientRun, bucket stri
 }
 
 func (o *diffOptions) compareRaw(ctx context.Context, out *cli.Printer, stored kvdiff.Side) (int, error) {
-	data, err := readInput(ctx, o.file)
+	data, err := o.input.readInput(ctx, o.file)
 	if err != nil {
 		return 0, err
 	}

@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
+	"math"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -36,13 +36,8 @@ func noteKeys(text string, keys []string) {
 	}
 }
 
-// readInput reads a file, or standard input for "-".
-func readInput(ctx context.Context, file string) ([]byte, error) {
-	if file == "-" {
-		return cli.ReadAll(ctx, os.Stdin)
-	}
-	return os.ReadFile(file)
-}
+// streamBytesDefault limits input whose size is not known in advance, because it may be endless.
+const streamBytesDefault = 256 << 20
 
 // prefixFlag is the value of --prefix, without a final dot.
 type prefixFlag string
@@ -71,7 +66,8 @@ func filterBelow(prefix, pattern string) (string, error) {
 // fileFlags control how import and diff read a file.
 type fileFlags struct {
 	keyfile.Options
-	set *pflag.FlagSet
+	set       *pflag.FlagSet
+	streamMax int64
 }
 
 func (o *fileFlags) add(cmd *cobra.Command) {
@@ -85,6 +81,8 @@ func (o *fileFlags) add(cmd *cobra.Command) {
 	fs.BoolVar(&o.Lenient, "lenient", false, "flatten, rename invalid keys, keep the last of duplicates, and read the active Spring profile")
 	fs.Var((*prefixFlag)(&o.Prefix), "prefix", "add `PREFIX` and a dot to the file's keys, and ignore all keys outside PREFIX.>")
 	fs.BoolVar(&o.Nested, "nested", false, "include the file's structure and types as the key PREFIX._shape, for export --nested")
+	o.streamMax = streamBytesDefault
+	fs.Var(cli.NewSize(&o.streamMax, math.MaxInt64), "max-input", "read at most this much from a pipe or a device; -1 for no limit (default 256MiB)")
 	o.set = fs
 	cmd.Flags().AddFlagSet(fs)
 	register(cmd, "format", cobra.FixedCompletions(keyfile.Formats(), cobra.ShellCompDirectiveNoFileComp))
@@ -101,6 +99,15 @@ func (o *fileFlags) given() (name string) {
 	return name
 }
 
+// readInput reads a file, or standard input for "-".
+func (o *fileFlags) readInput(ctx context.Context, file string) ([]byte, error) {
+	data, err := cli.ReadInput(ctx, file, o.streamMax)
+	if errors.Is(err, cli.ErrInputLimit) {
+		return nil, cli.WithHints(err, "nothing was changed; raise the limit with --max-input SIZE, or use a regular file")
+	}
+	return data, err
+}
+
 // read parses a file of keys and reports the parts that a bucket cannot represent.
 func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error) {
 	switch {
@@ -111,7 +118,7 @@ func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error
 	case o.Document > 0 && len(o.Profiles) > 0:
 		return nil, cli.Usagef("--document cannot be combined with --profile")
 	}
-	data, err := readInput(ctx, file)
+	data, err := o.readInput(ctx, file)
 	if err != nil {
 		return nil, err
 	}

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
@@ -94,6 +96,16 @@ func (r *clientRun) deleteKeys(ctx context.Context, bucket, filter string, force
 	}
 	r.out.Printf("Deleted %s\n", cli.Plural(int(keys), "key"))
 	return nil
+}
+
+// warnOfPrefix warns before the delete of a key such as svc/, by which users of consul and etcd mean all keys below it.
+func (r *clientRun) warnOfPrefix(bucket, key string) {
+	filter := kvclient.FilterBelow(key)
+	if !strings.HasSuffix(key, "/") || !kv.ValidPattern(filter) {
+		return
+	}
+	note("warning: this deletes only the key " + key + ", and none below it\n  to delete keys such as " + strings.TrimSuffix(filter, ">") + "a: " +
+		r.Target.Command("cleat", "kv", "del", bucket, filter) + "\n  no filter selects keys such as " + key + "a; " + r.HowToListByPrefix(bucket, key))
 }
 
 func explainDeleteKeys(err error, bucket, filter string) error {

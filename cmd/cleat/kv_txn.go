@@ -32,7 +32,7 @@ condition fails, nothing changes. A get never sees part of a transaction; a watc
 		Args:              cli.Args("<bucket> [file]"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			data, err := readInput(ctx, append(args, "-")[1])
+			data, err := cli.ReadInput(ctx, append(args, "-")[1], streamBytesDefault)
 			if err != nil {
 				return err
 			}

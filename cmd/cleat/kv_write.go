@@ -245,6 +245,7 @@ deletes them. Watchers see each delete. Keys that are written after the count ar
 			case strings.ContainsAny(args[1], "*>"):
 				return r.deleteKeys(ctx, args[0], args[1], force)
 			}
+			r.warnOfPrefix(args[0], args[1])
 			return r.mark(ctx, args[0], args[1], force, "DELETE", "Delete key %s > %s?", "Skipping delete",
 				func(kv *kvclient.Writer) error { return kv.Delete(ctx, args[1]) })
 		}),

@@ -161,7 +161,7 @@ func serverMain(exe string, args []string) int {
 		case "help":
 			f.Help = true
 		default:
-			return fail(exe, fmt.Errorf("unrecognized command: %q", f.Args[0]))
+			return fail(exe, unrecognizedCommand(exe, f.Args[0]))
 		}
 	}
 	switch {
@@ -188,7 +188,7 @@ func serverMain(exe string, args []string) int {
 	f.AsNATS = exe == serverName
 	c, err := config.Load(f)
 	if err != nil {
-		return fail(exe, err)
+		return fail(exe, f.AddRemedy(err))
 	}
 	switch {
 	case f.TestReload != "":
@@ -212,6 +212,15 @@ func serverMain(exe string, args []string) int {
 		return 1 // It stands there already.
 	}
 	return fail(exe, err)
+}
+
+// unrecognizedCommand refuses a word after "cleat server". The nats tool has commands there that inspect a cluster.
+func unrecognizedCommand(exe, word string) error {
+	text := fmt.Sprintf("unrecognized command: %q", word)
+	if exe != serverName && slices.Contains([]string{"status", "check", "health", "ping", "info", "list", "ls", "report"}, word) {
+		text += "\n  " + strings.Join(cli.HealthHints, "\n  ")
+	}
+	return errors.New(text)
 }
 
 // checked reports on a configuration that could be read.

@@ -47,7 +47,7 @@ func serve(f *config.Flags, c *config.Config) error {
 			invite(func(line string) { log.Info(line) }, p, c.Monitor.Console != config.ConsoleOff)
 		}
 	}
-	err = node.Run(context.Background(), o)
+	err = node.ExplainVolume(f, c, node.Run(context.Background(), o))
 	if err != nil {
 		log.Log(context.Background(), logging.LevelFatal, err.Error())
 	}

@@ -25,8 +25,19 @@ type taskHint struct {
 
 var rootAndKV, everyGroup = []string{"cleat", "kv"}, []string{"cleat", "kv", "cluster"}
 
+// HealthHints answer the guesses at a command that shows whether the servers work.
+var HealthHints = []string{"check the health of the servers: cleat cluster check", "list them: cleat cluster status"}
+
 var taskHints = []taskHint{
-	{[]string{"undo"}, rootAndKV, []string{"undo a change: cleat kv rollback BUCKET --before REVISION"}},
+	{[]string{"undo"}, rootAndKV, []string{"find the revision of the mistake: cleat kv log BUCKET KEY",
+		"undo it and the key's later changes: cleat kv rollback BUCKET KEY --before REVISION", "without KEY, that rolls back the whole bucket"}},
+	{[]string{"cp", "copy"}, rootAndKV, []string{"copy a value: cleat kv get BUCKET KEY --raw >FILE && cleat kv put BUCKET OTHER --file FILE",
+		"copy a bucket's keys: cleat kv export BUCKET --file keys.yaml && cleat kv import OTHER keys.yaml"}},
+	{[]string{"dump"}, rootAndKV, []string{"print the keys and their values: cleat kv export BUCKET",
+		"back up all buckets, with their history: cleat backup create DIRECTORY"}},
+	{[]string{"ui", "console", "web", "dashboard"}, rootAndKV, []string{
+		"each server has the web console on its monitoring port, by default at http://127.0.0.1:8222/console/"}},
+	{[]string{"ping", "health", "healthz"}, everyGroup, HealthHints},
 	{[]string{"unlock"}, rootAndKV, []string{"take a lock from its holder: cleat kv del BUCKET KEY",
 		"free the lock of a dead holder immediately: cleat lock BUCKET KEY --release TOKEN"}},
 	{[]string{"user", "users"}, rootAndKV, []string{"add a user to a generated cluster: cleat init DIRECTORY --add-user NAME --grant ACTIONS:BUCKET"}},
@@ -68,6 +79,10 @@ func hintForFlag(cmd *cobra.Command, err error) string {
 	case "prefix", "recurse", "recursive":
 		if with := filterCommands[cmd.Name()]; with != "" && cmd.Parent().Name() == "kv" {
 			return "select the keys below a prefix with a filter: cleat kv " + with + " BUCKET 'PREFIX.>' (a prefix must end at a dot, not a slash)"
+		}
+	case "json", "yaml", "csv":
+		if has("output") {
+			return "choose the output format with -o " + name
 		}
 	case "rev":
 		for _, flag := range []string{"revision", "before", "at"} {

@@ -302,10 +302,10 @@ func (c *Config) checkJetStream() error {
 		return nil
 	}
 	if c.ServerName == "" {
-		return errors.New("jetstream cluster requires `server_name` to be set")
+		return errNoServerName
 	}
 	if c.Cluster.Name == "" {
-		return errors.New("jetstream cluster requires `cluster.name` to be set")
+		return errNoClusterName
 	}
 	return nil
 }

@@ -1,9 +1,13 @@
 package node
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -65,6 +69,22 @@ func imageStoreDir(volume string, bare bool) (dir, warning string) {
 		return nested, ""
 	}
 	return volume, ""
+}
+
+// ExplainVolume adds the remedy to an error that denies a container's user its data directory. The image's volume belongs
+// to one user, and a bind mount keeps the owner that it has on the host.
+func ExplainVolume(f *config.Flags, c *config.Config, err error) error {
+	denied, ok := errors.AsType[*fs.PathError](err)
+	if f.ImageVolume == "" || !ok || !errors.Is(denied, fs.ErrPermission) {
+		return err
+	}
+	dir, absErr := filepath.Abs(c.JetStream.StoreDir)
+	if absErr != nil || !strings.HasPrefix(denied.Path+"/", dir+"/") && !strings.HasPrefix(dir, denied.Path+"/") {
+		return err
+	}
+	owner := fmt.Sprintf("%d:%d", os.Getuid(), os.Getgid())
+	return fmt.Errorf("%w; the container runs as user %s, who must own %s: on the host, run \"chown -R %s DIRECTORY\" for the directory "+
+		"that is mounted there, or start the container with --user and the id of its owner", err, owner, dir, owner)
 }
 
 func exists(path string) bool {
