@@ -62,7 +62,8 @@ Only a bucket with a retention window (--retain) keeps every change, and only an
 			if limit < 0 {
 				return cli.Usagef("invalid --limit %d: use 1 or more, or 0 for all changes", limit)
 			}
-			return kvclient.Explain(r.log(ctx, args[0], patternOf(args), o, limit, &source), args[0], patternOf(args))
+			err := r.log(ctx, args[0], patternOf(args), o, limit, &source)
+			return source.adviseRestore(ctx, r, args[0], kvclient.Explain(err, args[0], patternOf(args)))
 		}),
 	}
 	cmd.Flags().Var(&o.Since, "since", "start at this revision or time")
@@ -99,6 +100,7 @@ func (r *clientRun) log(ctx context.Context, bucket, filter string, o kvclient.C
 	if source.location == "" {
 		out.noteReach(b, cutoff)
 	}
+	out.noteJumps(b)
 	out.noteUndo(ctx, b, source.flags())
 	return nil
 }
@@ -114,6 +116,7 @@ type logOutput struct {
 	list   *cli.ListWriter[logRecord]
 	part   []logRow
 	first  time.Time // of the first change
+	from   uint64    // its revision
 
 	events []api.BucketEvent // not yet listed
 	limit  int               // of the changes; 0 for none
@@ -126,8 +129,9 @@ type logOutput struct {
 }
 
 func (o *logOutput) add(e *kvclient.Entry) error {
-	if o.listed++; o.first.IsZero() {
-		o.first = e.Created()
+	o.listed++
+	if o.first.IsZero() {
+		o.first, o.from = e.Created(), e.Revision()
 	}
 	o.addEvents(e.Revision())
 	c := logRecord{o.bucket, e.Key(), e.Revision(), operation(e), e.Created().UTC(), e.Writer, e.Message, e.Erased}
@@ -261,6 +265,16 @@ func (o *logOutput) noteReach(b *natskv.Bucket, cutoff time.Time) {
 	}
 	if o.gaps > 0 {
 		note(o.r.Target.Suggest(kvclient.BackupLogHint(b, o.filter)))
+	}
+}
+
+// noteJumps explains the revisions that the list skips without a gap, because the bucket never issued them.
+func (o *logOutput) noteJumps(b *natskv.Bucket) {
+	for _, h := range slices.Backward(b.History.Line()) {
+		if h.Skipped > 0 && o.listed > 0 && o.from <= h.Branch {
+			note(fmt.Sprintf("revisions continue at %d after the %s of %s; changes that it discarded are not listed",
+				h.Branch+h.Skipped+1, h.Cause, cli.Time(h.Time)))
+		}
 	}
 }
 

@@ -208,7 +208,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 				return err
 			}
 			warnOfMissedChanges(ctx, r.Client, past.Bucket)
-			past.WarnOfGap(ctx, filter)
+			past.WarnOfGap(ctx, filter, source.flags())
 			if first := cmp.Or(source.firstUndone, to.FirstUndone()); first < before {
 				note(fmt.Sprintf("revision %d took effect together with earlier ones, so the rollback undoes the changes from revision %d on", before, first))
 			}

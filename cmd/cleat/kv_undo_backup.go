@@ -79,15 +79,23 @@ func (s *backupSource) plan(ctx context.Context, r *clientRun, past kvclient.Pas
 		return nil, &cli.Error{Code: cli.ExitConflict, Err: err,
 			Hints: []string{"to undo the transaction: " + r.Target.Command(undo...), "to keep it: " + r.Target.Command(keep...)}}
 	}
-	if kvclient.BucketMissing(err) {
-		restore := slices.Concat([]string{"cleat", "backup", "restore", cmp.Or(s.location, "TARGET"), "--bucket", past.Bucket}, s.options())
-		return nil, &cli.Error{Code: cli.ExitNotFound, Err: errors.New(err.Error()),
-			Hints: []string{"if it was deleted, restore it: " + r.Target.Command(restore...), "list buckets: cleat kv ls"}}
-	}
 	if err == nil && s.location != "" && len(plan.Changes) > 0 {
 		note("warning: a rollback from a backup also brings back values that were purged since")
 	}
-	return plan, err
+	return plan, s.adviseRestore(ctx, r, past.Bucket, err)
+}
+
+// adviseRestore replaces the advice to create a missing bucket, because an empty one of that name would block its restore.
+func (s *backupSource) adviseRestore(ctx context.Context, r *clientRun, bucket string, err error) error {
+	if !kvclient.BucketMissing(err) {
+		return err
+	}
+	restore := slices.Concat([]string{"cleat", "backup", "restore", cmp.Or(s.location, "TARGET"), "--bucket", bucket}, s.options())
+	hints := []string{"if it was deleted, restore it: " + r.Target.Command(restore...), "list buckets: cleat kv ls"}
+	if near := r.SimilarBucket(ctx, bucket); near != "" {
+		hints = slices.Insert(hints, 0, "did you mean "+near+"?")
+	}
+	return &cli.Error{Code: cli.ExitNotFound, Err: errors.New(err.Error()), Hints: hints}
 }
 
 func (s *backupSource) query(live *natskv.Bucket, filter string) backup.KeysQuery {
@@ -109,7 +117,7 @@ func (s *backupSource) changes(ctx context.Context, r *clientRun, live *natskv.B
 		return store.Changes(ctx, r.Session, s.query(live, filter), o, fn)
 	}
 	if limit > 0 {
-		return o.Last(limit, fn, list)
+		return o.Last(live, limit, fn, list)
 	}
 	return list(o, fn)
 }

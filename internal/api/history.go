@@ -101,6 +101,32 @@ func (h *History) Abandoned(revision uint64) bool {
 	return slices.ContainsFunc(h.Line(), func(s History) bool { return revision > s.Branch && revision-s.Branch < s.Skipped })
 }
 
+// Issued returns the parts of ordered ranges that this history and its ancestors have not skipped. Only those revisions
+// can be changes of the stream.
+func (h *History) Issued(ranges ...RevisionRange) []RevisionRange {
+	inherited := uint64(math.MaxUint64) // the last revision that h has from the ancestor
+	for _, s := range h.Line() {
+		if last := min(s.Branch+s.Skipped, inherited); last > s.Branch {
+			ranges = without(ranges, RevisionRange{From: s.Branch + 1, To: last})
+		}
+		inherited = min(inherited, s.Branch)
+	}
+	return ranges
+}
+
+func without(ranges []RevisionRange, cut RevisionRange) []RevisionRange {
+	rest := make([]RevisionRange, 0, len(ranges)+1)
+	for _, r := range ranges {
+		if r.From < cut.From {
+			rest = append(rest, RevisionRange{From: r.From, To: min(r.To, cut.From-1)})
+		}
+		if r.To > cut.To {
+			rest = append(rest, RevisionRange{From: max(r.From, cut.To+1), To: r.To})
+		}
+	}
+	return rest
+}
+
 var historyWord = regexp.MustCompile(`^[a-z0-9-]{0,32}$`)
 
 // Valid reports whether a history from a backup or another cluster is safe to store and to show.

@@ -54,3 +54,11 @@ func TestHistoryContinues(t *testing.T) {
 		t.Error("an id may break out of an event stream's line")
 	}
 }
+
+func TestIssuedLeavesOutSkippedRevisions(t *testing.T) {
+	h := History{Branch: 20, Skipped: 10, Ancestors: []History{{Branch: 5, Skipped: 10}, {Branch: 4, Skipped: 30}}}
+	got := h.Issued(RevisionRange{From: 1, To: 17}, RevisionRange{From: 21, To: 30}, RevisionRange{From: 30, To: 33})
+	if want := []RevisionRange{{1, 4}, {16, 17}, {31, 33}}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

@@ -167,7 +167,7 @@ func (k *knownPast) missing(span api.RevisionRange, listed []uint64) []api.Revis
 		}
 		from = max(from, next+1)
 	}
-	return ranges
+	return k.stream.History().Issued(ranges...)
 }
 
 // completeFrom returns a revision from which on none is missing.

@@ -101,12 +101,31 @@ func (s *Store) findKeys(ctx context.Context, q *KeysQuery, live Owner) (*point,
 	if len(c.heads)+len(c.damaged) == 0 {
 		return s.findSingle(ctx, q, o)
 	}
-	if c, err = s.preferOwner(c, o, live); err != nil {
+	if q.Before {
+		ends, err := s.lineEnds(ctx, c, q, live)
+		if err != nil {
+			return nil, err
+		}
+		return s.findBefore(ctx, ends, q)
+	}
+	own, err := s.preferOwner(c, o, live)
+	if err != nil {
 		return nil, err
 	}
-	if q.Before {
-		return s.findBefore(ctx, c, o, q)
+	p, err := s.findMoment(ctx, own, o, q)
+	if cli.ExitCode(err) != cli.ExitNotFound {
+		return p, err
 	}
+	for _, earlier := range q.earlierOwners(c, own) {
+		if p, err := s.findMoment(ctx, earlier, o, q); err == nil && q.descendsFrom(p.segment) && q.precedesEpoch(p) {
+			return p, nil
+		}
+	}
+	return nil, err
+}
+
+// findMoment returns the point at the queried revision or time, in the backups of one owner.
+func (s *Store) findMoment(ctx context.Context, c *catalog, o *RestoreOptions, q *KeysQuery) (*point, error) {
 	if q.Revision != nil {
 		return s.findRevision(ctx, c, o, *q.Revision)
 	}
@@ -249,9 +268,7 @@ func (s *Store) timeOf(ctx context.Context, seg *segment, revision uint64) (at t
 
 // accepts reports whether the live bucket descends from a segment, or the query has named its source.
 func (q *KeysQuery) accepts(seg *segment) bool {
-	saved := seg.history()
-	return saved == nil || q.From != "" || q.Backup != "" ||
-		slices.ContainsFunc(q.Live.History.Line(), func(h api.History) bool { return h.ID == saved.ID })
+	return seg.history() == nil || q.From != "" || q.Backup != "" || q.descendsFrom(seg)
 }
 
 // checkEpoch refuses a point that has no keys to offer, or that the live bucket does not descend from.

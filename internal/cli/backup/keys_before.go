@@ -14,7 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// segmentEnds returns the last state of each segment of the queried bucket, in the order in which the segments began.
+// segmentEnds returns the last state of each segment of the queried bucket, in the backups of one owner.
 func (s *Store) segmentEnds(ctx context.Context, c *catalog, o *RestoreOptions, q *KeysQuery) (ends []*point, err error) {
 	heads, err := s.candidates(c, o)
 	if err != nil {
@@ -49,19 +49,14 @@ func (s *Store) segmentEnds(ctx context.Context, c *catalog, o *RestoreOptions, 
 	case len(ends) == 0:
 		return nil, c.notFound(fmt.Errorf("no backup contains %s", kv.Label(name)), nil)
 	}
-	slices.SortStableFunc(ends, func(a, b *point) int { return a.segment.Time.Compare(b.segment.Time) })
 	return ends, nil
 }
 
 // findBefore returns the point just before the queried revision, or before its whole transaction.
-func (s *Store) findBefore(ctx context.Context, c *catalog, o *RestoreOptions, q *KeysQuery) (*point, error) {
+func (s *Store) findBefore(ctx context.Context, ends []*point, q *KeysQuery) (*point, error) {
 	revision := *q.Revision
 	if last := q.Live.Info.State.LastSeq; revision > last && q.From == "" && q.Backup == "" {
 		return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("revision %d does not exist yet: %s is at revision %d", revision, q.Live.Name, last)}
-	}
-	ends, err := s.segmentEnds(ctx, c, o, q)
-	if err != nil {
-		return nil, err
 	}
 	// A revision that a recovery has lost may have been issued again. The user means the one in the bucket's log.
 	ends = slices.DeleteFunc(ends, func(p *point) bool { return q.sharedUpTo(p.segment) < min(revision, p.segment.last) })

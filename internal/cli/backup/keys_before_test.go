@@ -66,3 +66,44 @@ func TestLogOfABackupFollowsTheLiveBucket(t *testing.T) {
 	_, err := r.keys(before(2))
 	r.fails(err, "no backup has")
 }
+
+// A restore on a new cluster skips revisions, and the new cluster is backed up to the same target.
+func TestKeysOfARestoredBucketReachTheOldCluster(t *testing.T) {
+	old := newRig(t)
+	store := old.bucket("B", 1)
+	_, step := old.follow()
+	must(store.PutString(old.ctx, "k", "good"))
+	good := old.now()
+	must(store.PutString(old.ctx, "k", "bad"))
+	step()
+
+	r := newRigOn(t, old.dir)
+	r.ok(r.restore(RestoreOptions{Bump: DefaultBump}))
+	must(store.PutString(old.ctx, "k", "only on the old cluster"))
+	diverged := old.now()
+	step()
+	_, step = r.follow()
+	later := must(must(r.js.KeyValue(r.ctx, "B")).PutString(r.ctx, "k", "later"))
+	step()
+
+	for _, q := range []KeysQuery{before(2), {Revision: new(uint64(1))}, {Time: good}} {
+		r.expectKeys(q, map[string]string{"k": "good"})
+	}
+	r.expectKeys(before(later), map[string]string{"k": "bad"})
+	for _, q := range []KeysQuery{{Revision: new(uint64(3))}, {Time: diverged}} {
+		if got, err := r.keys(q); err == nil && got["k"] != "bad" {
+			t.Errorf("%+v: got %v, which the restored bucket never had", q, got)
+		}
+	}
+
+	var rows []string
+	o := kvclient.ChangeOptions{OnGap: func(gap api.RevisionRange) { rows = append(rows, "gap "+gap.String()) }}
+	q := KeysQuery{Live: must(natskv.Open(r.ctx, r.js, "B")), Filter: ">", Notify: quiet}
+	r.ok(r.store.Changes(r.ctx, r.session, q, o, func(e *kvclient.Entry) error {
+		rows = append(rows, fmt.Sprint(e.Revision()))
+		return nil
+	}))
+	if want := []string{"1", "2", fmt.Sprint(later)}; !slices.Equal(rows, want) {
+		t.Errorf("got %q, want %q", rows, want)
+	}
+}

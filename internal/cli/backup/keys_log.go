@@ -22,7 +22,7 @@ func (s *Store) Changes(ctx context.Context, session *cli.Session, q KeysQuery, 
 		return explainDamage(err)
 	}
 	from, since := o.Start(q.Live)
-	l := &changeList{query: &q, gaps: kvclient.Gaps{Report: o.OnGap}, since: since, emit: fn,
+	l := &changeList{query: &q, gaps: kvclient.Gaps{Report: o.OnGap, History: q.Live.History}, since: since, emit: fn,
 		next: max(from, q.Live.Info.Config.FirstSeq, 1)}
 	for _, p := range ends {
 		if err := s.listSegment(ctx, l, p); err != nil {
@@ -41,18 +41,14 @@ func (s *Store) allSegments(ctx context.Context, q KeysQuery, live Owner) ([]*po
 	if err != nil {
 		return nil, err
 	}
-	o := q.options(live)
 	if len(c.heads)+len(c.damaged) == 0 {
-		p, err := s.singleOf(ctx, o)
+		p, err := s.singleOf(ctx, q.options(live))
 		if err != nil {
 			return nil, err
 		}
 		return []*point{p}, q.checkEpoch(p)
 	}
-	if c, err = s.preferOwner(c, o, live); err != nil {
-		return nil, err
-	}
-	return s.segmentEnds(ctx, c, o, &q)
+	return s.lineEnds(ctx, c, &q, live)
 }
 
 // changeList merges overlapping data files into one list of changes.

@@ -20,6 +20,7 @@ type ChangeOptions struct {
 	Since    Moment // the first revision or time; the zero value lists all
 	Retained bool   // include the retention window, if the bucket has one
 	NoValues bool
+	until    uint64 // the last revision, or 0 for the newest
 
 	// OnCutoff, if set, is called at the end with the start of the retention window, if earlier changes may be missing.
 	OnCutoff func(time.Time)
@@ -28,7 +29,7 @@ type ChangeOptions struct {
 }
 
 func (o *ChangeOptions) request() api.ReadAtRequest {
-	req := api.ReadAtRequest{Changes: new(api.RevisionRange), Ago: o.Since.when.Ago, NoValues: o.NoValues}
+	req := api.ReadAtRequest{Changes: &api.RevisionRange{To: o.until}, Ago: o.Since.when.Ago, NoValues: o.NoValues}
 	if o.Since.req.Revision != nil {
 		req.Changes.From = *o.Since.req.Revision
 	} else if !o.Since.when.Time.IsZero() {
@@ -73,12 +74,12 @@ func (c Client) LastChanges(ctx context.Context, b *natskv.Bucket, filter string
 		}
 	}
 	o.Retained = true
-	return o.Last(n, fn, func(o ChangeOptions, keep func(*Entry) error) error { return c.Changes(ctx, b, filter, o, keep) })
+	return o.Last(b, n, fn, func(o ChangeOptions, keep func(*Entry) error) error { return c.Changes(ctx, b, filter, o, keep) })
 }
 
 func (o *ChangeOptions) listBackward(ctx context.Context, b *natskv.Bucket, filter string, n int, fn func(*Entry) error) error {
 	var last []*Entry
-	gaps, req := Gaps{Report: o.OnGap}, o.request()
+	gaps, req := Gaps{Report: o.OnGap, History: b.History}, o.request()
 	req.Last = n
 	err := o.pages(ctx, b, filter, req, func(page *api.ReadAtResponse) error {
 		for i := range page.Entries {
@@ -96,9 +97,9 @@ func (o *ChangeOptions) listBackward(ctx context.Context, b *natskv.Bucket, filt
 }
 
 // Last calls fn for the last n of the changes that list finds, and o.OnGap for the gaps among them.
-func (o ChangeOptions) Last(n int, fn func(*Entry) error, list func(ChangeOptions, func(*Entry) error) error) error {
+func (o ChangeOptions) Last(b *natskv.Bucket, n int, fn func(*Entry) error, list func(ChangeOptions, func(*Entry) error) error) error {
 	var last []*Entry
-	gaps := Gaps{Report: o.OnGap}
+	gaps := Gaps{Report: o.OnGap, History: b.History}
 	o.OnGap = func(gap api.RevisionRange) { gaps.Add(gap) }
 	err := list(o, func(e *Entry) error {
 		last = append(last[max(0, len(last)+1-n):], e)
@@ -112,7 +113,7 @@ func (o ChangeOptions) Last(n int, fn func(*Entry) error, list func(ChangeOption
 
 // Changes calls fn, in revision order, for the revisions of the keys that match filter.
 func (c Client) Changes(ctx context.Context, b *natskv.Bucket, filter string, o ChangeOptions, fn func(*Entry) error) (err error) {
-	gaps := Gaps{Report: o.OnGap}
+	gaps := Gaps{Report: o.OnGap, History: b.History}
 	if o.Retained && b.Retains() {
 		err = o.pages(ctx, b, filter, o.request(), func(page *api.ReadAtResponse) error {
 			o.addMissing(&gaps, b, filter, page)
@@ -128,6 +129,9 @@ func (c Client) Changes(ctx context.Context, b *natskv.Bucket, filter string, o 
 		from, since := o.Start(b)
 		gaps.guess(b, filter, from, b.Info.State.LastSeq)
 		err = c.Scan(ctx, b, filter, WatchOptions{History: true, NoValues: o.NoValues}, func(e jetstream.KeyValueEntry) error {
+			if o.until > 0 && e.Revision() > o.until {
+				return nil
+			}
 			if e.Revision() < from || e.Created().Before(since) {
 				gaps.Skip(e.Revision())
 				return nil

@@ -8,7 +8,8 @@ import (
 
 // Gaps places the ranges of revisions that a list of changes may lack between its entries.
 type Gaps struct {
-	Report func(api.RevisionRange) // receives at most one range between two entries; may be nil
+	Report  func(api.RevisionRange) // receives the ranges between two entries, in order; may be nil
+	History *api.History            // of the bucket; the revisions that it skipped are no gap
 
 	pending []api.RevisionRange // oldest first
 	guessed bool                // pending is not the server's answer; see guess
@@ -21,7 +22,9 @@ func (g *Gaps) Add(ranges ...api.RevisionRange) { g.pending = append(g.pending, 
 // Reach reports the gap before the entry that is listed next.
 func (g *Gaps) Reach(revision uint64) {
 	if gap := g.take(revision); gap.From != 0 && g.Report != nil {
-		g.Report(gap)
+		for _, issued := range g.History.Issued(gap) {
+			g.Report(issued)
+		}
 	}
 }
 

@@ -53,6 +53,14 @@ func (c Client) SuggestBucket(ctx context.Context, err error) error {
 	if !ok {
 		return err
 	}
+	if near := c.SimilarBucket(ctx, string(missing)); near != "" {
+		return &cli.Error{Code: cli.ExitCode(err), Err: err, Hints: []string{"did you mean " + near + "?", listBucketsHint}}
+	}
+	return err
+}
+
+// SimilarBucket returns the bucket that a missing one may be a typo for, or "".
+func (c Client) SimilarBucket(ctx context.Context, missing string) string {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout/2)
 	defer cancel()
 	c.Tolerate("STREAM.NAMES")
@@ -61,8 +69,8 @@ func (c Client) SuggestBucket(ctx context.Context, err error) error {
 	for _, name := range names {
 		byLowerCase[strings.ToLower(name)] = name
 	}
-	if near := byLowerCase[config.Nearest(string(missing), slices.Collect(maps.Keys(byLowerCase)))]; near != "" && near != string(missing) {
-		return &cli.Error{Code: cli.ExitCode(err), Err: err, Hints: []string{"did you mean " + near + "?", listBucketsHint}}
+	if near := byLowerCase[config.Nearest(missing, slices.Collect(maps.Keys(byLowerCase)))]; near != missing {
+		return near
 	}
-	return err
+	return ""
 }

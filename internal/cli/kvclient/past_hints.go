@@ -1,6 +1,7 @@
 package kvclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -106,17 +107,59 @@ func Revisions(r api.RevisionRange) string {
 	return "revisions " + r.String()
 }
 
+// gapBefore returns the gap that the log of a filter shows directly before a change, or before its transaction. It returns
+// the zero value if there is none, if the log does not list the change, or if the log cannot be read.
+func (c Client) gapBefore(ctx context.Context, b *natskv.Bucket, filter string, revision uint64) (found api.RevisionRange) {
+	c.Tolerate(api.ReadAtSubject)
+	var pending, beforeStep api.RevisionRange
+	var step uint64 // the first revision of the last listed transaction, or the last single change
+	o := ChangeOptions{NoValues: true, until: revision, OnGap: func(gap api.RevisionRange) { pending = gap }}
+	err := c.LastChanges(ctx, b, filter, o, api.TransactionWritesMax+1, func(e *Entry) error {
+		if first := cmp.Or(e.Transaction.From, e.Revision()); first != step {
+			step, beforeStep = first, pending
+		}
+		pending = api.RevisionRange{}
+		if e.Revision() == revision {
+			found = beforeStep
+		}
+		return nil
+	})
+	if err != nil {
+		return api.RevisionRange{}
+	}
+	return found
+}
+
+// earlierStartHint sends the user to a backup's log, because a gap may hide the first changes of a mistake. source has the
+// flags that select the backup, or is nil.
+func earlierStartHint(b *natskv.Bucket, filter string, gap api.RevisionRange, revision uint64, source []string) string {
+	if source == nil {
+		source = fromBackup
+	}
+	return fmt.Sprintf("the log has a gap at %s, so the mistake may have begun before revision %d; first look for its start in a backup: %s",
+		Revisions(gap), revision, cli.Words(kvCommand("log", b.Name, filter, source...)...))
+}
+
 // unknownHints says how to proceed when the bucket no longer has the state of c.At. A revision from an old log is often
 // just the row above the mistake, so they also name the change that follows it.
 func (c Past) unknownHints(ctx context.Context, b *natskv.Bucket, filter string) (hints []string) {
 	exact := c.BackupHint(&b.Info.Config, filter)
 	revision, ok := c.At.revision()
-	if !ok || b.Info.Config.Mirror != nil {
+	if b.Info.Config.Mirror != nil {
+		return []string{exact}
+	}
+	if before := c.At.before; before > 0 {
+		if gap := c.gapBefore(ctx, b, filter, before); gap.From != 0 {
+			return []string{earlierStartHint(b, filter, gap, before, nil), "then roll back from the first revision of the mistake: " +
+				cli.Words(kvCommand("rollback", c.Bucket, filter, slices.Concat([]string{"--before", "REVISION"}, fromBackup)...)...)}
+		}
+	}
+	if !ok {
 		return []string{exact}
 	}
 	s := c.sequelOf(ctx, b, filter, revision)
 	if s.hidesChanges() {
-		hints = append(hints, s.doubt(revision))
+		hints = append(hints, s.doubt(revision), "first look for the mistake in a backup: "+cli.Words(kvCommand("log", b.Name, filter, fromBackup...)...))
 	}
 	inWindow := b.Retains() && s.next > 0 && c.knowsBefore(ctx, b, filter, s.next)
 	if inWindow || s.next > 0 && s.hidesChanges() {
@@ -128,7 +171,7 @@ func (c Past) unknownHints(ctx context.Context, b *natskv.Bucket, filter string)
 	}
 	switch {
 	case s.hidesChanges():
-		return append(hints, BackupLogHint(b, filter))
+		return hints
 	case s.unlisted: // The user knows the revision from elsewhere, so the exact state comes first.
 		return append([]string{exact}, hints...)
 	}
@@ -145,15 +188,25 @@ func (c Past) knowsBefore(ctx context.Context, b *natskv.Bucket, filter string, 
 	}) == nil
 }
 
-// WarnOfGap warns if c.At is a revision that the log shows directly before a gap. A rollback to it also undoes changes
-// that the user cannot see there.
-func (c Past) WarnOfGap(ctx context.Context, filter string) {
+// WarnOfGap warns if c.At names a revision next to a gap in the log. A rollback to the revision before a gap also undoes
+// changes that the user cannot see there, and one that starts after a gap may undo only a part of the mistake. source has
+// the flags that select a backup, or is nil.
+func (c Past) WarnOfGap(ctx context.Context, filter string, source []string) {
 	revision, ok := c.At.revision()
-	if !ok {
+	if !ok && c.At.before == 0 {
 		return
 	}
 	b, err := natskv.Open(ctx, c.JS, c.Bucket)
-	if err != nil || b.Window != nil && revision >= b.Window.OldestRevision {
+	if err != nil {
+		return
+	}
+	if before := c.At.before; before > 0 {
+		if gap := c.gapBefore(ctx, b, filter, before); gap.From != 0 {
+			c.warn(c.Target.Suggest(earlierStartHint(b, filter, gap, before, source)))
+		}
+		return
+	}
+	if b.Window != nil && revision >= b.Window.OldestRevision {
 		return
 	}
 	if s := c.sequelOf(ctx, b, filter, revision); s.hidesChanges() {
