@@ -6,25 +6,53 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 )
 
-// Load reads a directory without its entries named .git. It refuses symbolic links below dir, and special files.
-func Load(dir string) (Tree, error) {
+// Source is a directory as Read has found it.
+type Source struct {
+	Tree    Tree
+	Private []string // the files that other users cannot read
+
+	dir          string
+	repositories []string // the directories below dir that have a .git
+}
+
+// Load returns the tree of Read.
+func Load(dir string, exclude ...Pattern) (Tree, error) {
+	s, err := Read(dir, exclude)
+	return s.Tree, err
+}
+
+// Read reads a directory without its entries named .git, and without those that a pattern matches. It refuses symbolic
+// links below dir, and special files.
+func Read(dir string, exclude []Pattern) (Source, error) {
 	if info, err := os.Stat(dir); err != nil {
-		return nil, err
+		return Source{}, err
 	} else if !info.IsDir() {
-		return nil, fmt.Errorf("%s is not a directory", dir)
+		return Source{}, fmt.Errorf("%s is not a directory", dir)
 	}
-	b := builder{tree: Tree{}}
+	b, private := builder{tree: Tree{}}, map[string]bool{}
+	s := Source{Tree: b.tree, dir: dir}
 	err := Walk(dir, func(name string, info fs.FileInfo) error {
 		local, kind := filepath.Join(dir, name), KindOf(info.Mode())
 		switch {
 		case path.Base(name) == ".git": // In a submodule or a work tree, it is a file.
+			if name != ".git" {
+				s.repositories = append(s.repositories, path.Dir(name))
+			}
+			return fs.SkipDir
+		case slices.ContainsFunc(exclude, func(p Pattern) bool { return p.matches(name, info.IsDir()) }):
 			return fs.SkipDir
 		case info.Mode()&fs.ModeSymlink != 0:
-			return fmt.Errorf("%s is a symbolic link: replace it with a copy, or remove it", local)
+			return linkError(local)
 		case kind == "":
 			return fmt.Errorf("%s is a special file: only regular files and directories can be stored", local)
+		}
+		if kind == Directory {
+			private[name] = private[path.Dir(name)] || info.Mode()&0o001 == 0
+		} else if private[path.Dir(name)] || info.Mode()&0o004 == 0 {
+			s.Private = append(s.Private, name)
 		}
 		f, err := os.Open(local)
 		if err != nil {
@@ -33,7 +61,16 @@ func Load(dir string) (Tree, error) {
 		defer f.Close()
 		return b.add(name, kind, f)
 	})
-	return b.tree, err
+	return s, err
+}
+
+// linkError refuses a symbolic link. Kubernetes mounts a volume as links into ..data, and those cannot be replaced.
+func linkError(link string) error {
+	data := filepath.Join(filepath.Dir(link), "..data")
+	if _, err := os.Readlink(data); err == nil {
+		return fmt.Errorf("%s is a mounted ConfigMap or Secret, whose files are symbolic links: use --dir %s", filepath.Dir(link), data)
+	}
+	return fmt.Errorf("%s is a symbolic link: replace it with a copy, or leave it out with --exclude", link)
 }
 
 // Walk calls fn for everything below dir, with its name in a Tree. It follows no symbolic link except dir itself. If fn
