@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -28,18 +29,41 @@ func checkDirFlag(cmd *cobra.Command, dir string, exclusive ...string) error {
 	return nil
 }
 
+// excludeFlag is the value of --exclude.
+type excludeFlag []archive.Pattern
+
+func (e *excludeFlag) String() string { return "" }
+func (e *excludeFlag) Type() string   { return "PATTERN" }
+
+func (e *excludeFlag) Set(text string) error {
+	p, err := archive.ParsePattern(text)
+	*e = append(*e, p)
+	return err
+}
+
+func (e *excludeFlag) add(cmd *cobra.Command) {
+	cmd.Flags().Var(e, "exclude", "with --dir, leave out what matches this `PATTERN`, as in .gitignore; may be repeated")
+}
+
 // packDir returns the value for put --dir.
-func packDir(dir string, allowEmpty bool) ([]byte, error) {
-	tree, err := archive.Load(dir)
+func packDir(ctx context.Context, dir string, exclude excludeFlag, allowEmpty bool) ([]byte, error) {
+	source, err := archive.Read(dir, exclude)
 	switch {
 	case errors.Is(err, archive.ErrTooLarge):
 		return nil, cli.WithHints(fmt.Errorf("%s: %w", dir, err), splitDirHint)
 	case err != nil:
 		return nil, err
-	case tree.Files() == 0 && !allowEmpty:
-		return nil, cli.Usagef("%s has no files, so hosts would delete all of theirs; pass --allow-empty if you mean that", dir)
+	case source.Tree.Files() == 0 && !allowEmpty:
+		return nil, cli.Usagef("%s has no files to store, so hosts would delete all of theirs; pass --allow-empty if you mean that", dir)
 	}
-	return tree.Pack()
+	ignored, err := source.Ignored(ctx)
+	if err != nil {
+		note(fmt.Sprintf("warning: cannot tell which files of %s git ignores: %v", dir, err))
+	}
+	const exposed = ", but every reader of the key gets them unless you pass --exclude"
+	noteKeys("warning: these files are private"+exposed, source.Private)
+	noteKeys("warning: git ignores these files"+exposed, ignored)
+	return source.Tree.Pack()
 }
 
 // adviseOnDirSize adds advice to the explained error of a put, if its cause is the size of the packed directory.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 	"strings"
@@ -19,6 +20,7 @@ import (
 // valueSource is where the value of a write comes from: the argument, standard input for "-", --file or --dir.
 type valueSource struct {
 	file, dir  string
+	exclude    excludeFlag
 	allowEmpty bool
 }
 
@@ -33,12 +35,17 @@ func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo
 	case v.dir != "" && arg != nil:
 		return nil, "", cli.Usagef("give the value as an argument or with --dir, not both")
 	case v.dir != "":
-		value, err = packDir(v.dir, v.allowEmpty)
+		value, err = packDir(ctx, v.dir, v.exclude, v.allowEmpty)
 		return value, "", err
 	case v.file != "" && arg != nil:
 		return nil, "", cli.Usagef("give the value as an argument or with --file, not both")
 	case v.file != "" && v.file != "-":
-		value, err = os.ReadFile(v.file)
+		f, err := os.Open(v.file)
+		if err != nil {
+			return nil, "", err
+		}
+		defer f.Close()
+		value, err = readValue(ctx, f, v.file)
 		return value, "", err
 	case arg != nil && *arg != "-":
 		warnOfFileReference(*arg)
@@ -48,8 +55,19 @@ func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo
 		e.Hints = []string{`give it as an argument ("" is the empty value), use --file, or pass - to read standard input`}
 		return nil, "", e
 	}
-	value, err = cli.ReadAll(ctx, os.Stdin)
+	value, err = readValue(ctx, os.Stdin, "standard input")
 	return value, "", err
+}
+
+// readValue reads input that may be endless, such as a device or a pipe.
+func readValue(ctx context.Context, r io.Reader, name string) ([]byte, error) {
+	const bytesMax = 64 << 20
+	value, err := cli.ReadAll(ctx, io.LimitReader(r, bytesMax+1))
+	if len(value) > bytesMax {
+		return nil, cli.WithHints(fmt.Errorf("%s exceeds the limit of %d MiB for a value, so nothing was written", name, bytesMax>>20),
+			"keep large files elsewhere, and store their URLs")
+	}
+	return value, err
 }
 
 // warnOfFileReference warns of a value such as @app.yaml, for which consul and curl would read the file.
@@ -69,16 +87,37 @@ func argument(args []string, i int) *string {
 	return nil
 }
 
-// write is what put, create and update do: get the bucket and the value, store it, show it.
+// written is the result of put, create or update.
+type written struct {
+	value           []byte
+	echo, operation string
+	revision        uint64
+}
+
+// write stores a value and shows the result.
 func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSource, arg *string,
 	store func(*kvclient.Writer, []byte) (uint64, error)) error {
+	w, err := r.storeValue(ctx, bucket, key, v, arg, store)
+	if err != nil {
+		return err
+	}
+	if r.out.Structured() {
+		return r.out.Object(writeRecord{bucket, key, &w.revision, w.operation})
+	}
+	_, err = fmt.Fprintln(r.out, w.echo) // Like kv get, it keeps the lines of one value.
+	return err
+}
+
+// storeValue opens the bucket, reads the value and stores it.
+func (r *clientRun) storeValue(ctx context.Context, bucket, key string, v *valueSource, arg *string,
+	store func(*kvclient.Writer, []byte) (uint64, error)) (written, error) {
 	kv, err := r.Writable(ctx, bucket)
 	if err != nil {
-		return kvclient.Explain(err, bucket, key)
+		return written{}, kvclient.Explain(err, bucket, key)
 	}
 	value, echo, err := v.read(ctx, arg)
 	if err != nil {
-		return err
+		return written{}, err
 	}
 	revision, err := store(kv, value)
 	operation := "PUT"
@@ -87,60 +126,75 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 		operation = "NONE"
 		note(fmt.Sprintf("nothing was written, because key %s has had this value since revision %d", key, revision))
 	case err != nil && v.dir != "":
-		return adviseOnDirSize(r.ExplainWrite(ctx, err, bucket, key), err, v.dir, len(value))
+		return written{}, adviseOnDirSize(r.ExplainWrite(ctx, err, bucket, key), err, v.dir, len(value))
 	case err != nil:
-		return r.ExplainWrite(ctx, err, bucket, key)
+		return written{}, r.ExplainWrite(ctx, err, bucket, key)
 	case len(value) == 0 && (arg == nil || *arg == "-"):
 		note("warning: the input was empty, so key " + key + " now has an empty value")
 	}
 	r.warnOfExtendedTTL(ctx, bucket)
-	if r.out.Structured() {
-		return r.out.Object(writeRecord{bucket, key, &revision, operation})
-	}
-	_, err = fmt.Fprintln(r.out, echo) // Like kv get, it keeps the lines of one value.
-	return err
+	return written{value, echo, operation, revision}, nil
 }
 
 func (k *kvCommand) putCommand() *cobra.Command {
 	var v valueSource
 	var ifChanged bool
+	var rollout rolloutFlags
 	cmd := &cobra.Command{
 		Use:        "put <bucket> <key> [value]",
 		Short:      "Set the value of a key",
 		SuggestFor: []string{"set"},
 		Long: `Sets the value of a key.
 
-Without a value, or with "-", the value is read from standard input.
+Without a value, or with "-", the value is read from standard input. That and --file are limited to 64 MiB.
 
 --dir stores a directory as one gzipped tar, for export --dir. It keeps contents, names, empty directories and the
-executable bit, leaves out .git, and refuses symbolic links and special files.`,
+executable bit, leaves out .git, and refuses symbolic links and special files. It warns of files that other users cannot
+read or that git ignores, because every reader of the key gets them; --exclude leaves them out.
+
+--wait then waits as kv rollout does, but for this value only; with --if-changed, also if the key already had it. It
+exits with 0 once all hosts have applied the value and the key has had no other since. It exits with 1 as soon as a host
+fails, with 4 as soon as the key is deleted or gets another value, and with 5 if the time runs out. None of these undoes
+the write.`,
 		Example: `  cleat kv put CONFIG db.host db1
   cleat kv put CONFIG tls.ca --file ca.pem
-  cleat kv put CONFIG rules --dir rules/ --if-changed`,
+  cleat kv put CONFIG rules --dir rules/ --exclude .env --if-changed --reports rollout --wait 2m`,
 		Args:              cli.Args("<bucket> <key> [value]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			return r.write(ctx, args[0], args[1], &v, argument(args, 2),
-				func(kv *kvclient.Writer, value []byte) (uint64, error) {
-					if ifChanged {
-						return kv.PutIfChanged(ctx, args[1], value)
-					}
-					return kv.Put(ctx, args[1], value)
-				})
+			put := func(kv *kvclient.Writer, value []byte) (uint64, error) {
+				if ifChanged {
+					return kv.PutIfChanged(ctx, args[1], value)
+				}
+				return kv.Put(ctx, args[1], value)
+			}
+			if !rollout.waits {
+				return r.write(ctx, args[0], args[1], &v, argument(args, 2), put)
+			}
+			return rollout.putAndWait(ctx, r, args[0], args[1], func() (written, error) {
+				return r.storeValue(ctx, args[0], args[1], &v, argument(args, 2), put)
+			})
 		}),
 	}
 	v.addFlag(cmd.Flags())
 	cmd.Flags().StringVar(&v.dir, "dir", "", "store a `DIRECTORY` as the value")
+	v.exclude.add(cmd)
 	cmd.Flags().BoolVar(&v.allowEmpty, "allow-empty", false, "with --dir, accept a directory without files")
 	cmd.Flags().BoolVar(&ifChanged, "if-changed", false, "write nothing if the key already has this value")
+	rollout.add(cmd, "wait at most this long until all hosts have applied the value; needs --reports")
 	k.addTTLFlag(cmd, keyTTLUsage)
 	checkTTL := cmd.PreRunE
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		if err := rollout.checkForPut(cmd); err != nil {
+			return err
+		}
 		switch dir := cmd.Flags().Changed("dir"); {
 		case ifChanged && (k.ttl > 0 || k.lease != ""):
 			return cli.Usagef("--if-changed cannot be combined with --ttl or --lease, because only a write sets them")
 		case v.allowEmpty && !dir:
 			return cli.Usagef("--allow-empty requires --dir")
+		case v.exclude != nil && !dir:
+			return cli.Usagef("--exclude requires --dir")
 		case dir:
 			return cmp.Or(checkDirFlag(cmd, v.dir, "file"), checkTTL(cmd, args))
 		}

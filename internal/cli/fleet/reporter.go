@@ -3,7 +3,6 @@ package fleet
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -20,14 +19,14 @@ import (
 const (
 	retryPauseMin, retryPauseMax = 250 * time.Millisecond, 5 * time.Second
 
-	// A host may be unable to read its report, so it asks this often whether the bucket was recreated, restored or purged.
-	epochInterval = 15 * time.Second
+	// A host may be unable to read its report, so it opens the bucket this often to see whether the report may be lost.
+	checkInterval = 15 * time.Second
 
 	// An export without an outcome announces itself after this long. Most have one by then, and so write only once.
 	announceAfter = 500 * time.Millisecond
 )
 
-// Reporter keeps the report of one export current, in the background.
+// Reporter keeps the reports of one export current, in the background.
 type Reporter struct {
 	js     natskv.API
 	bucket string
@@ -40,21 +39,24 @@ type Reporter struct {
 	running sync.WaitGroup
 
 	// These belong to run.
-	stored    []byte // nil if unknown
-	epoch     string // of the bucket that has stored
-	revision  uint64 // of the last confirmed write
+	permanent slot
+	live      liveReport
+	epoch     string    // of the bucket that has the reports
+	checked   [2]uint64 // its last revision and number of entries when the permanent report was last known to exist
+	announced bool      // this process has created the permanent report, so it may replace it before its first outcome
 	failing   bool
-	announced bool
 }
 
 // StartReporter starts a Reporter, which the caller must close. notify receives its failures.
 func StartReporter(c kvclient.Client, bucket string, export Export, notify func(string)) *Reporter {
 	c.Tolerate(kv.StreamName(bucket))
 	c.Tolerate(kv.Subject(bucket, ""))
+	c.Tolerate(natskv.LeaseSubject)
 	// The client's own API would reconnect while this bucket has no leader, which would interrupt the export's watch.
 	js := natskv.NewAPI(c.API().JetStream, &natskv.Conn{Conn: c.Conn.Conn})
 	ctx, stop := context.WithCancel(context.Background())
-	r := &Reporter{js: js, bucket: bucket, export: export, notify: notify, wake: make(chan struct{}, 1), stop: stop}
+	r := &Reporter{js: js, bucket: bucket, export: export, notify: notify, wake: make(chan struct{}, 1), stop: stop,
+		permanent: slot{key: export.key()}, live: newLiveReport(export.key())}
 	r.running.Go(func() { r.run(ctx) })
 	return r
 }
@@ -68,7 +70,7 @@ func (r *Reporter) Publish(o Outcome) {
 	}
 }
 
-// Close stores the last outcome, and gives up after the timeout of a request.
+// Close stores the last outcome and deletes the live report. It gives up after the timeout of a request.
 func (r *Reporter) Close() {
 	defer time.AfterFunc(r.js.Timeout(), r.stop).Stop()
 	close(r.wake)
@@ -77,6 +79,7 @@ func (r *Reporter) Close() {
 }
 
 func (r *Reporter) run(ctx context.Context) {
+	defer r.live.end(ctx, r.js, r.bucket)
 	wake, pause := r.wake, time.Duration(0)
 	for due := time.After(announceAfter); ; {
 		select {
@@ -84,6 +87,8 @@ func (r *Reporter) run(ctx context.Context) {
 			if !open {
 				wake = nil
 			}
+		case <-r.live.lost:
+			r.live.abandon()
 		case <-due:
 		case <-ctx.Done():
 		}
@@ -96,7 +101,7 @@ func (r *Reporter) run(ctx context.Context) {
 		}
 		r.log(err)
 		if err == nil {
-			pause, due = 0, time.After(epochInterval)
+			pause, due = 0, time.After(checkInterval)
 		} else {
 			pause = min(max(2*pause, retryPauseMin), retryPauseMax)
 			due = time.After(pause)
@@ -104,70 +109,74 @@ func (r *Reporter) run(ctx context.Context) {
 	}
 }
 
-// store writes the latest outcome, unless the bucket has it. A closing Reporter does not ask whether it still has.
+// store brings the reports up to date. While closing, it only writes an outcome that is not stored yet.
 func (r *Reporter) store(ctx context.Context, closing bool) error {
-	outcome := r.latest.Load()
-	if outcome == nil {
-		if closing || r.announced {
-			return nil
-		}
-		return r.announce(ctx)
+	rep := report{Export: r.export, Outcome: Outcome{State: Pending}, NoLease: r.live.refusal != nil}
+	if outcome := r.latest.Load(); outcome != nil {
+		rep.Outcome = *outcome
 	}
-	value, err := json.Marshal(report{r.export, *outcome})
-	if err != nil || closing && bytes.Equal(value, r.stored) {
-		return err
+	if closing && (rep.State == Pending || bytes.Equal(rep.encode(), r.permanent.value)) {
+		return nil
 	}
 	if !r.js.Conn().IsConnected() { // The requests would pile up in the connection's buffer.
 		return nats.ErrDisconnected
 	}
-	b, gettable, err := natskv.OpenWithGettable(ctx, r.js, r.bucket)
+	b, err := r.open(ctx)
 	if err != nil {
 		return err
 	}
-	e := &natskv.Entry{Key: r.export.key(), Value: value}
-	if b.History.ID != r.epoch || r.stored != nil && b.Info.State.FirstSeq > r.revision { // The report may be lost.
-		r.stored, r.revision = nil, 0
-		if gettable != "" && subject.Scope(gettable).Matcher()(b.ReadSubject(e.Key)) { // An earlier process may have said the same.
-			if old, err := b.Latest(ctx, e.Key); err == nil && old.Exists() {
-				r.stored, r.revision = old.Value, old.Revision
-			}
-		}
-		r.epoch = b.History.ID
+	// The permanent report goes first, so that it has every outcome that a rollout has seen in the live one.
+	if err := r.storePermanent(ctx, b, rep); err != nil || closing || !r.export.Watching {
+		return err
 	}
-	if bytes.Equal(value, r.stored) {
-		return nil
+	if err := r.live.store(ctx, b, rep.live()); err != nil || rep.NoLease == (r.live.refusal != nil) {
+		return err
 	}
-	r.stored = nil
-	// A write that has timed out may still arrive. The condition keeps it from replacing a later report.
-	revision, err := b.Write(ctx, e, &r.revision)
-	if natskv.WrongRevision(err) {
-		revision, err = b.Write(ctx, e, nil)
+	rep.NoLease = !rep.NoLease
+	if rep.NoLease {
+		r.notify(fmt.Sprintf("warning: cannot get a lease in %s, so a rollout cannot tell whether this export still runs: %v", r.bucket, r.live.refusal))
+	} else {
+		r.notify("this export has a lease in " + r.bucket + " now")
 	}
-	if err == nil {
-		r.stored, r.revision = value, revision
-	}
-	return err
+	return r.storePermanent(ctx, b, rep)
 }
 
-// announce makes a rollout wait for an export that has no outcome yet, because its key is missing or its first check is
-// slow. It never replaces a report.
-func (r *Reporter) announce(ctx context.Context) error {
-	value, err := json.Marshal(report{r.export, Outcome{State: Pending}})
+// open opens the bucket, and forgets the stored reports if it was recreated, restored or purged.
+func (r *Reporter) open(ctx context.Context) (*natskv.Bucket, error) {
+	b, gettable, err := natskv.OpenWithGettable(ctx, r.js, r.bucket)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if !r.js.Conn().IsConnected() {
-		return nats.ErrDisconnected
+	p := &r.permanent
+	if b.History.ID != r.epoch {
+		r.live.abandon()
+	} else if p.value == nil || b.Info.State.FirstSeq <= p.revision {
+		return b, nil
 	}
-	b, err := natskv.Open(ctx, r.js, r.bucket)
+	p.value, p.revision, r.epoch, r.checked = nil, 0, b.History.ID, [2]uint64{}
+	if gettable != "" && subject.Scope(gettable).Matcher()(b.ReadSubject(p.key)) { // An earlier process may have said the same.
+		if old, err := b.Latest(ctx, p.key); err == nil && old.Exists() {
+			p.value, p.revision = old.Value, old.Revision
+		}
+	}
+	return b, nil
+}
+
+// storePermanent writes a new outcome. Otherwise it only restores a missing report, so that clones do not overwrite each
+// other forever, and so that an export without an outcome announces itself but keeps the report of an earlier process.
+func (r *Reporter) storePermanent(ctx context.Context, b *natskv.Bucket, rep report) error {
+	value, state := rep.encode(), [2]uint64{b.Info.State.LastSeq, b.Info.State.Msgs}
+	switch {
+	case (rep.State != Pending || r.announced) && !bytes.Equal(value, r.permanent.value):
+		return r.permanent.write(ctx, b, value, nil)
+	case state == r.checked && state[1] > 0: // An idle bucket is not probed, because even a refused write costs an fsync.
+		return nil
+	}
+	created, err := r.permanent.create(ctx, b, value)
 	if err == nil {
-		_, err = b.Write(ctx, &natskv.Entry{Key: r.export.key(), Value: value}, new(uint64))
+		r.checked, r.announced = state, r.announced || created
 	}
-	if err != nil && !natskv.WrongRevision(err) {
-		return err
-	}
-	r.announced = true
-	return nil
+	return err
 }
 
 // log tells the user when reports start to fail, and when they work again.

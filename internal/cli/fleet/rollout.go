@@ -1,14 +1,15 @@
 package fleet
 
 import (
-	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -16,18 +17,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Row is the state of one export, or of an expected host that has none. Unknown fields are null.
-type Row struct {
-	Host     string     `json:"host"`
-	State    State      `json:"state"`
-	Applied  *uint64    `json:"applied"`  // the revision that the host has applied
-	Revision *uint64    `json:"revision"` // the one that its report is about
-	Error    *string    `json:"error"`
-	Keys     *string    `json:"keys"`
-	Path     *string    `json:"path"`
-	Reported *time.Time `json:"reported"`
-	Report   *string    `json:"report"` // its key
-}
+// restoreWithin is how soon a running export replaces its deleted live report: at the next renewal, and a few requests later.
+const restoreWithin = renewInterval + 2*time.Second
 
 // Rollout compares the reports of the exports that follow any key of Filter with the version at its first read.
 type Rollout struct {
@@ -35,8 +26,12 @@ type Rollout struct {
 	Bucket, Filter string
 	Reports        string   // the bucket
 	Hosts          []string // if not nil, exactly these count
+	SkipOffline    bool     // only for Wait
 
-	Ignored int // the number of reports in the last read whose hosts are not among Hosts
+	// These describe the last read.
+	Ignored   int                 // the number of exports whose hosts are not among Hosts
+	Uncounted map[string][]string // sorted hosts that may get the change through another bucket, by the reason
+	returning []string            // hosts whose live report was deleted so recently that they may still restore it
 
 	start *start
 }
@@ -45,6 +40,7 @@ type Rollout struct {
 type start struct {
 	reports, bucket, origin *natskv.Bucket                // opened in this order; origin is bucket unless that is a mirror
 	versions                map[string][]kvclient.Version // by filter; each was current at the start or later
+	relations               map[string]relation           // by bucket
 }
 
 // Rows reads the reports, and returns them sorted by host.
@@ -52,41 +48,89 @@ func (r *Rollout) Rows(ctx context.Context) ([]Row, error) {
 	if err := r.begin(ctx); err != nil {
 		return nil, err
 	}
-	entries, err := r.Client.Entries(ctx, r.Reports, ">", false)
+	reports, err := r.readReports(ctx)
+	if err == nil {
+		reports, err = r.counted(ctx, current(reports))
+	}
 	if err != nil {
 		return nil, err
 	}
-	rows, answered, refreshed, ignored := []Row{}, map[string]bool{}, map[string]bool{}, 0
-	for key, entry := range entries { // order: sorted below
-		rep, ok := parseReport(key, entry.Value())
-		if !ok || rep.Bucket != r.Bucket || !subject.Overlap(rep.Keys, r.Filter) {
-			continue
-		}
-		if r.Hosts != nil && !slices.Contains(r.Hosts, rep.Host) {
-			ignored++
-			continue
-		}
-		if filter := rep.Version.Filter; !r.start.reached(rep.Version, entry.Revision()) && !refreshed[filter] {
+	rows, answered, refreshed := []Row{}, map[string]bool{}, map[string]bool{}
+	for _, rep := range reports {
+		if filter := rep.Version.Filter; r.start.progress(rep) == earlier && !refreshed[filter] {
 			if err := r.readVersion(ctx, filter); err != nil {
 				return nil, err
 			}
 			refreshed[filter] = true
 		}
-		rows, answered[rep.Host] = append(rows, newRow(rep, entry, r.start.reached(rep.Version, entry.Revision()))), true
+		row := newRow(rep, r.start.progress(rep))
+		row.Skipped = r.SkipOffline && row.State == Offline
+		row.stale = rep.revision <= r.start.reports.Info.State.LastSeq
+		rows, answered[rep.Host] = append(rows, row), true
 	}
 	for _, host := range r.Hosts {
 		if !answered[host] {
 			rows, answered[host] = append(rows, Row{Host: host, State: NotReported}), true
 		}
 	}
-	slices.SortFunc(rows, func(a, b Row) int {
-		if a.Host != b.Host {
-			return cmp.Compare(a.Host, b.Host)
-		}
-		return cmp.Compare(*a.Path, *b.Path) // A host without a report has only one row.
-	})
-	r.Ignored = ignored
+	slices.SortFunc(rows, compareRows)
 	return rows, r.checkEpochs(ctx)
+}
+
+// readReports returns the reports about the rollout's keys in any bucket, and sets r.returning.
+func (r *Rollout) readReports(ctx context.Context) (reports []storedReport, _ error) {
+	entries := map[string]*natskv.Entry{}
+	b, err := r.start.reports.Reopen(ctx)
+	if err == nil {
+		err = b.Scan(ctx, natskv.WatchOptions{Filter: ">", Resume: true}, func(e *natskv.Entry) { entries[e.Key] = e })
+	}
+	if err != nil {
+		return nil, kvclient.Explain(err, r.Reports, ">")
+	}
+	r.returning = nil
+	for _, key := range slices.Sorted(maps.Keys(entries)) {
+		e := entries[key]
+		if e.Exists() {
+			if rep, ok := parseReport(e); ok && subject.Overlap(rep.Keys, r.Filter) {
+				reports = append(reports, rep)
+			}
+		} else if e.Header.Get(api.HeaderLeaseEnd) == "" && b.Info.TimeStamp.Sub(e.Created) < restoreWithin {
+			if m := liveKey.FindStringSubmatch(key); m != nil && r.expects(m[2]) {
+				r.returning = append(r.returning, m[2])
+			}
+		}
+	}
+	return reports, nil
+}
+
+func (r *Rollout) expects(host string) bool { return r.Hosts == nil || slices.Contains(r.Hosts, host) }
+
+// counted returns the reports of the expected hosts that follow the bucket or a mirror of it, and records the others.
+func (r *Rollout) counted(ctx context.Context, reports []storedReport) (counted []storedReport, _ error) {
+	ignored, uncounted := 0, map[string][]string{}
+	for _, rep := range reports {
+		if !r.expects(rep.Host) {
+			if rep.Bucket == r.Bucket {
+				ignored++
+			}
+			continue
+		}
+		switch rel, err := r.relationOf(ctx, rep.Bucket); {
+		case err != nil:
+			return nil, err
+		case rel.counted:
+			counted = append(counted, rep)
+		case rel.doubt != "":
+			reason := "bucket " + rep.Bucket + " " + rel.doubt
+			uncounted[reason] = append(uncounted[reason], rep.Host)
+		}
+	}
+	for reason, hosts := range uncounted { // order: into a map
+		slices.Sort(hosts)
+		uncounted[reason] = slices.Compact(hosts)
+	}
+	r.Ignored, r.Uncounted = ignored, uncounted
+	return counted, nil
 }
 
 func (r *Rollout) begin(ctx context.Context) (err error) {
@@ -96,7 +140,7 @@ func (r *Rollout) begin(ctx context.Context) (err error) {
 	if !kv.ValidPattern(r.Filter) {
 		return kvclient.Explain(jetstream.ErrInvalidKey, r.Bucket, r.Filter)
 	}
-	s := &start{versions: map[string][]kvclient.Version{}}
+	s := &start{versions: map[string][]kvclient.Version{}, relations: map[string]relation{r.Bucket: {counted: true}}}
 	if s.reports, err = natskv.Open(ctx, r.Client.JS, r.Reports); err != nil {
 		return kvclient.Explain(err, r.Reports, "")
 	}
@@ -133,20 +177,29 @@ func (r *Rollout) readVersion(ctx context.Context, filter string) error {
 	return err
 }
 
-// reached reports whether a host's version is the one of the start, or a later one. stored is the revision of its report.
-func (s *start) reached(v kvclient.Version, stored uint64) bool {
-	if v.Epoch != s.bucket.History.ID {
-		return false
+// progress compares the version of a report with the one of the start.
+func (s *start) progress(rep storedReport) progress {
+	v := rep.Version
+	if rep.Bucket == s.bucket.Name && v.Epoch != s.bucket.History.ID { // Any other bucket is a mirror, with its own epoch.
+		return earlier
 	}
-	// A report from before the start cannot be about a later write, unless the disks have gone back to snapshots.
-	if v.Revision > s.origin.Info.State.LastSeq && stored > s.reports.Info.State.LastSeq {
-		return true
+	// A report from before the start cannot be about a later write, unless the disks have gone back to snapshots. The
+	// revisions of a mirror prove nothing either, because they may be from before its origin was recreated.
+	newer := v.Revision > s.origin.Info.State.LastSeq
+	if newer && rep.revision > s.reports.Info.State.LastSeq && rep.Bucket == s.origin.Name {
+		return later
 	}
 	// The revision tells a host that has seen a key come and go from one that has missed both. It may be higher than the
 	// bucket's, whose markers are compacted.
-	return slices.ContainsFunc(s.versions[v.Filter], func(known kvclient.Version) bool {
+	switch i := slices.IndexFunc(s.versions[v.Filter], func(known kvclient.Version) bool {
 		return v.Digest == known.Digest && v.Revision >= known.Revision
-	})
+	}); {
+	case i < 0:
+		return earlier
+	case i > 0, newer:
+		return later
+	}
+	return awaited
 }
 
 // checkEpochs fails if a bucket has lost writes since the start, because the awaited version or a report may be among them.
@@ -162,19 +215,4 @@ func (r *Rollout) checkEpochs(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-func newRow(rep report, entry jetstream.KeyValueEntry, reached bool) Row {
-	row := Row{Host: rep.Host, State: rep.State, Applied: rep.Applied, Revision: &rep.Version.Revision, Keys: &rep.Keys, Path: &rep.Path,
-		Reported: new(entry.Created().UTC()), Report: new(entry.Key())}
-	if !reached {
-		row.State = Pending
-	}
-	if rep.State == Pending { // The host has no outcome yet.
-		row.Revision = nil
-	}
-	if rep.Error != "" {
-		row.Error = &rep.Error
-	}
-	return row
 }

@@ -3,6 +3,8 @@ package fleet
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -28,10 +30,10 @@ type site struct {
 	keys, reports jetstream.KeyValue
 }
 
-func newSite(t *testing.T) *site {
+func newSite(t *testing.T, options ...embedded.Option) *site {
 	t.Parallel()
 	s := &site{t: t, ctx: t.Context()}
-	server, err := embedded.Start()
+	server, err := embedded.Start(options...)
 	s.must(err)
 	t.Cleanup(func() { s.must(server.Close()) })
 	s.url = server.URL()
@@ -47,8 +49,8 @@ func (s *site) must(err error) {
 	}
 }
 
-func (s *site) connect() kvclient.Client {
-	nc, err := nats.Connect(s.url, nats.Timeout(wait.Timeout))
+func (s *site) connect(options ...nats.Option) kvclient.Client {
+	nc, err := nats.Connect(s.url, append(options, nats.Timeout(wait.Timeout))...)
 	s.must(err)
 	s.t.Cleanup(nc.Close)
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(wait.Timeout))
@@ -68,21 +70,21 @@ func (s *site) put(key, value string) {
 }
 
 // follow starts a host that rejects the value "bad", and installs all others. It returns a function that stops it.
-func (s *site) follow(e Export) (stop func()) {
-	c := s.connect()
+func (s *site) follow(e Export) (stop func()) { return s.followAs(s.connect(), e, "bad") }
+
+func (s *site) followAs(c kvclient.Client, e Export, rejected string) (stop func()) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
 		r := StartReporter(c, "R", e, func(string) {})
 		defer r.Close()
-		p := Progress{Publish: r.Publish}
 		f := kvclient.Follower{Client: c, Bucket: e.Bucket, Filter: e.Keys, Notify: func(string) {}}
 		_ = f.OnState(ctx, func(state *kvclient.State) error { // It ends with ctx.
-			if string(state.Keys["app.a"]) == "bad" {
-				p.Refused(state.Version, "bad")
-			} else {
-				p.Replaced(state.Version)(nil)
+			o := Outcome{State: Applied, Version: state.Version}
+			if string(state.Keys["app.a"]) == rejected {
+				o.State = CheckFailed
 			}
+			r.Publish(o)
 			return nil
 		})
 	})
@@ -91,17 +93,20 @@ func (s *site) follow(e Export) (stop func()) {
 	return stop
 }
 
-func (s *site) host(name string) (stop func()) { return s.follow(Export{name, "/file", "B", "app.>"}) }
+// host starts a host that has only a permanent report, like those of 0.8.
+func (s *site) host(name string) (stop func()) {
+	return s.follow(Export{Host: name, Path: "/file", Bucket: "B", Keys: "app.>"})
+}
 
 func (s *site) rollout(hosts ...string) *Rollout {
 	return &Rollout{Client: s.Client, Bucket: "B", Filter: "app.>", Reports: "R", Hosts: hosts}
 }
 
 // expect waits until the rows have the given states, and checks the exit code of a wait that ends then.
-func (s *site) expect(r *Rollout, want string, code int) {
+func (s *site) expect(r *Rollout, want string, code int) (rows []Row) {
 	s.t.Helper()
-	wait.For(s.t, want, func() error {
-		rows, err := r.Wait(s.ctx, 0)
+	wait.For(s.t, want, func() (err error) {
+		rows, err = r.Wait(s.ctx, 0)
 		var got []string
 		for _, row := range rows {
 			got = append(got, row.Host+" "+string(row.State))
@@ -111,11 +116,12 @@ func (s *site) expect(r *Rollout, want string, code int) {
 		}
 		return nil
 	})
+	return rows
 }
 
 func TestHostIsAwaitedBeforeItsFirstOutcome(t *testing.T) {
 	s := newSite(t)
-	slow := StartReporter(s.connect(), "R", Export{"slow", "/file", "B", "app.>"}, func(string) {})
+	slow := StartReporter(s.connect(), "R", Export{Host: "slow", Path: "/file", Bucket: "B", Keys: "app.>"}, func(string) {})
 	defer slow.Close()
 	s.put("app.a", "1")
 	s.host("fast")
@@ -176,7 +182,9 @@ func TestOnlyTheAwaitedVersionAndLaterOnesCount(t *testing.T) {
 	s.expect(s.rollout(), "a applied", cli.ExitOK)
 	stop()
 	s.put("app.a", "3") // r has never seen the version that the host has.
-	s.expect(r, "a applied", cli.ExitOK)
+	if !s.expect(r, "a applied", cli.ExitOK)[0].Later {
+		t.Error("the row does not say that its version is a later one")
+	}
 	s.expect(s.rollout(), "a pending", cli.ExitUnavailable)
 
 	s.must(s.JS.DeleteKeyValue(s.ctx, "B"))
@@ -188,8 +196,8 @@ func TestWhichReportsCount(t *testing.T) {
 	s := newSite(t)
 	s.put("app.a", "1")
 	s.host("a.example.com")
-	stop := s.follow(Export{"a.example.com", "/second", "B", "app.a"})
-	s.follow(Export{"b", "/file", "B", "other.>"})
+	stop := s.follow(Export{Host: "a.example.com", Path: "/second", Bucket: "B", Keys: "app.a"})
+	s.follow(Export{Host: "b", Path: "/file", Bucket: "B", Keys: "other.>"})
 	s.host("a")
 	s.expect(s.rollout(), "a applied, a.example.com applied, a.example.com applied", cli.ExitOK)
 	s.expect(s.rollout("a", "b"), "a applied, b not reported", cli.ExitUnavailable)
@@ -219,12 +227,65 @@ func TestMirrorIsComparedWithItsOrigin(t *testing.T) {
 	_, err := s.JS.CreateKeyValue(s.ctx, jetstream.KeyValueConfig{Bucket: "M", Mirror: &jetstream.StreamSource{Name: "B"}})
 	s.must(err)
 	rollout := func() *Rollout { return &Rollout{Client: s.Client, Bucket: "M", Filter: ">", Reports: "R"} }
-	stop := s.follow(Export{"a", "/file", "M", "app.>"})
+	stop := s.follow(Export{Host: "a", Path: "/file", Bucket: "M", Keys: "app.>"})
 	s.expect(rollout(), "a applied", cli.ExitOK)
 	stop()
 	s.put("app.a", "2")
 	if _, err := rollout().Wait(s.ctx, 0); err == nil {
 		t.Error("a host without the origin's change is done")
+	}
+}
+
+func TestHostsOfMirrorsAreCountedOrNamed(t *testing.T) {
+	s := newSite(t)
+	s.put("app.a", "1")
+	s.create("other")
+	for _, cfg := range []jetstream.KeyValueConfig{
+		{Bucket: "M", Mirror: &jetstream.StreamSource{Name: "B"}},
+		{Bucket: "chained", Mirror: &jetstream.StreamSource{Name: "M"}},
+		{Bucket: "part", Mirror: &jetstream.StreamSource{Name: "B", FilterSubject: "$KV.B.app.b"}},
+		{Bucket: "merged", Sources: []*jetstream.StreamSource{{Name: "B"}}},
+	} {
+		_, err := s.JS.CreateKeyValue(s.ctx, cfg)
+		s.must(err)
+	}
+	for _, bucket := range []string{"chained", "part", "merged", "other", "gone"} {
+		s.store(report{Export: Export{Host: bucket, Bucket: bucket, Keys: "app.>"}, Outcome: Outcome{State: Pending}})
+	}
+	s.host("direct")
+	stop := s.follow(Export{Host: "mirrored", Path: "/file", Bucket: "M", Keys: "app.>"})
+	r := s.rollout()
+	s.expect(r, "chained pending, direct applied, mirrored applied", cli.ExitUnavailable)
+	if got := fmt.Sprint(slices.Sorted(slices.Values(slices.Concat(slices.Collect(maps.Values(r.Uncounted))...)))); got != "[gone merged part]" {
+		t.Errorf("not counted: %v", r.Uncounted)
+	}
+	stop()
+	s.put("app.a", "2")
+	r = s.rollout("direct", "mirrored")
+	s.expect(r, "direct applied, mirrored pending", cli.ExitUnavailable)
+
+	// A mirror keeps its higher revisions when its origin is recreated.
+	s.store(report{Export: Export{Host: "mirrored", Path: "/file", Bucket: "M", Keys: "app.>"},
+		Outcome: Outcome{State: Applied, Version: kvclient.Version{Filter: "app.>", Revision: 100}}})
+	s.expect(r, "direct applied, mirrored pending", cli.ExitUnavailable)
+}
+
+// store writes a permanent report.
+func (s *site) store(rep report) {
+	_, err := s.reports.Put(s.ctx, rep.key(), rep.encode())
+	s.must(err)
+}
+
+// When the disks go back to snapshots, the epoch stays, and a report can be about a revision that no longer exists.
+func TestOldReportAboutALostRevisionDoesNotCount(t *testing.T) {
+	s := newSite(t)
+	s.put("app.a", "1")
+	_, lost, err := s.VersionedEntries(s.ctx, "B", "app.>", kvclient.WatchOptions{})
+	s.must(err)
+	lost.Revision, lost.Digest = 5, "lost"
+	s.store(report{Export: Export{Host: "a", Bucket: "B", Keys: "app.>"}, Outcome: Outcome{State: Applied, Version: lost}})
+	if rows, err := s.rollout().Wait(s.ctx, 0); cli.ExitCode(err) != cli.ExitUnavailable || rows[0].State != Pending {
+		t.Errorf("got %+v: %v", rows, err)
 	}
 }
 
@@ -234,7 +295,7 @@ func TestReportReturnsToARecreatedBucket(t *testing.T) {
 	s.host("a")
 	s.create("R")
 	s.expect(s.rollout(), "a applied", cli.ExitOK)
-	if testing.Short() { // An idle host takes epochInterval to notice a loss.
+	if testing.Short() { // An idle host takes checkInterval to notice a loss.
 		return
 	}
 	s.must(s.JS.DeleteKeyValue(s.ctx, "R"))
@@ -244,13 +305,13 @@ func TestReportReturnsToARecreatedBucket(t *testing.T) {
 	s.expect(s.rollout(), "a applied", cli.ExitOK)
 }
 
-func TestEachHostWritesOnceForAChange(t *testing.T) {
+func TestEachHostWritesItsTwoReportsOnceForAChange(t *testing.T) {
 	s, hosts := newSite(t), effort.Pick(20, 1000)
 	s.put("app.a", "0")
 	var names []string
 	for i := range hosts {
 		names = append(names, fmt.Sprint("host", i))
-		s.host(names[i])
+		s.follow(watching(names[i]))
 	}
 	var first uint64 // A host that starts slowly also announces itself.
 	expectWrites := func(changes int) {
@@ -262,9 +323,9 @@ func TestEachHostWritesOnceForAChange(t *testing.T) {
 		s.must(err)
 		t.Logf("%d hosts, %d versions: %d writes; waited %s", hosts, changes, b.Info.State.LastSeq, time.Since(began))
 		if changes == 1 {
-			first = min(b.Info.State.LastSeq, uint64(2*hosts))
+			first = min(b.Info.State.LastSeq, uint64(4*hosts))
 		}
-		if want := first + uint64((changes-1)*hosts); b.Info.State.LastSeq != want {
+		if want := first + uint64((changes-1)*2*hosts); b.Info.State.LastSeq != want {
 			t.Errorf("want %d writes", want)
 		}
 	}

@@ -11,37 +11,36 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// Wait returns the last rows, and no error only if there is an export and all have applied the version. It ends at the
-// first failure of a host, and continues through outages.
-func (r *Rollout) Wait(ctx context.Context, limit time.Duration) (rows []Row, err error) {
-	deadline := time.Now().Add(limit)
+// Wait returns the last rows, and no error only if there is an export and all that count have applied the version. It
+// ends at the first failure of a host, even one that the host may recover from, and continues through outages.
+func (r *Rollout) Wait(ctx context.Context, limit time.Duration) ([]Row, error) {
+	return r.wait(ctx, limit, func([]Row) error { return nil })
+}
+
+// wait is Wait with a step after each read, which may correct the rows or fail.
+func (r *Rollout) wait(ctx context.Context, limit time.Duration, verify func([]Row) error) (rows []Row, _ error) {
+	began := time.Now()
 	var pause natskv.Backoff
 	for {
 		failover := r.Client.API().Attempt()
-		current, err := r.Rows(ctx)
+		read, err := r.Rows(ctx)
 		if err == nil {
-			rows = current
+			rows = read
 			err = r.checkExpiry()
 		}
-		late := !time.Now().Before(deadline)
-		failed := hostsWith(rows, func(s State) bool { return s == CheckFailed || s == ReloadFailed })
-		behind := hostsWith(rows, func(s State) bool { return s != Applied })
+		if err == nil {
+			err = verify(rows)
+		}
+		waited := time.Since(began)
 		switch {
-		case err != nil && (late || !natskv.Recoverable(err)):
+		case err == nil:
+			if final, err := r.verdict(rows, waited, limit); final {
+				return rows, err
+			}
+		case waited >= limit || !natskv.Recoverable(err):
 			return rows, err
-		case err != nil:
+		default:
 			failover(err, false)
-		case len(failed) > 0:
-			return rows, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the change has failed on %s", nameHosts(failed)),
-				Hints: []string{"the log of each export has the details"}}
-		case len(rows) > 0 && len(behind) == 0:
-			return rows, nil
-		case late && len(rows) == 0:
-			return rows, &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("no host reports on %s > %s after %s", r.Bucket, r.Filter, limit),
-				Hints: []string{"check the key, and that the exports have " + cli.Words("--report", r.Reports)}}
-		case late:
-			return rows, &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("no answer after %s from %s", limit, nameHosts(behind)),
-				Hints: r.retirementHints(rows)}
 		}
 		if !pause.Sleep(ctx) {
 			return rows, ctx.Err()
@@ -49,14 +48,56 @@ func (r *Rollout) Wait(ctx context.Context, limit time.Duration) (rows []Row, er
 	}
 }
 
-// retirementHints show how to remove the first pending export, in case it no longer runs.
-func (r *Rollout) retirementHints(rows []Row) []string {
-	i := slices.IndexFunc(rows, func(row Row) bool { return row.State == Pending })
-	if i < 0 {
-		return []string{"check that their exports run with " + cli.Words("--report", r.Reports) + ", and under these names"}
+// verdict reports whether rows end a wait, and with which error.
+func (r *Rollout) verdict(rows []Row, waited, limit time.Duration) (final bool, _ error) {
+	late := waited >= limit
+	// An old failure beside another process may be that of its killed predecessor, whose lease is about to expire.
+	doubtful := func(row Row) bool {
+		return !late && waited < LeaseTTL+renewInterval && row.stale &&
+			slices.ContainsFunc(rows, func(other Row) bool { return row.Clones(other) && !other.State.failed() })
 	}
-	return []string{"if " + rows[i].Host + " is retired: cleat kv del " + cli.Words(r.Reports, rows[i].Host+".*"),
-		"if only this export is: cleat kv del " + cli.Words(r.Reports, *rows[i].Report)}
+	failed := HostsWith(rows, func(row Row) bool { return row.State.failed() && !doubtful(row) })
+	behind := HostsWith(rows, func(row Row) bool { return row.State != Applied && !row.Skipped })
+	applied := slices.ContainsFunc(rows, func(row Row) bool { return row.State == Applied })
+	unavailable := func(hints []string, format string, args ...any) (bool, error) {
+		return true, &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf(format, args...), Hints: hints}
+	}
+	switch {
+	case len(failed) > 0:
+		return true, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the change has failed on %s", NameHosts(failed)),
+			Hints: []string{"the log of each export has the details"}}
+	case applied && len(behind) == 0 && len(r.returning) == 0:
+		return true, nil
+	case !late:
+		return false, nil
+	case len(behind) > 0:
+		return unavailable(r.silenceHints(rows), "no answer after %s from %s", limit, NameHosts(behind))
+	case len(r.returning) > 0:
+		return unavailable([]string{fmt.Sprintf("a running export restores its report within %s: run this command again", restoreWithin)},
+			"no answer after %s from %s, whose live report has just been deleted", limit, NameHosts(slices.Compact(r.returning)))
+	case len(rows) > 0:
+		return unavailable([]string{"--skip-offline needs a host that has applied the change: start an export"},
+			"every host is offline after %s", limit)
+	}
+	return unavailable([]string{"check the key, and that the exports have " + cli.Words("--report", r.Reports)},
+		"no host reports on %s > %s after %s", r.Bucket, r.Filter, limit)
+}
+
+// silenceHints show how to remove the first export that may no longer run.
+func (r *Rollout) silenceHints(rows []Row) (hints []string) {
+	i := slices.IndexFunc(rows, func(row Row) bool {
+		return row.State == Offline && !row.Skipped || row.State == Pending && row.Live == nil
+	})
+	switch {
+	case i < 0 && slices.ContainsFunc(rows, func(row Row) bool { return row.State == NotReported }):
+		return []string{"check that their exports run with " + cli.Words("--report", r.Reports) + ", and under these names"}
+	case i < 0:
+		return []string{fmt.Sprintf("their exports were running within the last %s: see their logs, or wait longer", LeaseTTL)}
+	case rows[i].State == Offline:
+		hints = []string{"to pass without the hosts that are offline, add --skip-offline"}
+	}
+	return append(hints, "if "+rows[i].Host+" is retired: cleat kv del "+cli.Words(r.Reports, rows[i].Host+".*"),
+		"if only this export is: cleat kv del "+cli.Words(r.Reports, *rows[i].Report))
 }
 
 // checkExpiry refuses reports that expire, because a dead or idle host would drop out of the list.
@@ -68,17 +109,8 @@ func (r *Rollout) checkExpiry() error {
 		"name the expected hosts with --hosts, or remove the TTL and restart the exports: cleat kv edit "+r.Reports+" --ttl 0")
 }
 
-// hostsWith returns the hosts that have an export in one of some states.
-func hostsWith(rows []Row, selects func(State) bool) (hosts []string) {
-	for _, row := range rows {
-		if selects(row.State) {
-			hosts = append(hosts, row.Host)
-		}
-	}
-	return slices.Compact(hosts)
-}
-
-func nameHosts(hosts []string) string {
+// NameHosts returns the number of hosts, and the first of their names.
+func NameHosts(hosts []string) string {
 	const namedMax = 20
 	text := cli.Plural(len(hosts), "host") + ": " + strings.Join(hosts[:min(len(hosts), namedMax)], ", ")
 	if len(hosts) > namedMax {

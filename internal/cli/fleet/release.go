@@ -1,0 +1,137 @@
+package fleet
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// Release waits for one value of the key that is its rollout's Filter. Unlike a Rollout, it accepts no other value.
+type Release struct {
+	rollout *Rollout
+	origin  *natskv.Bucket
+	watcher *natskv.Watcher // sees the writes that the key's history does not keep; nil after an interruption
+
+	value  []byte
+	equal  map[uint64]bool // the revisions that have the value: the awaited one, and its rewrites
+	newest uint64          // of those
+}
+
+// ChangedError means that the key of a Release has got another value, or has lost it.
+type ChangedError struct {
+	Entry *natskv.Entry // the first such write; its Revision is 0 if the key has gone without one
+}
+
+func (e *ChangedError) Error() string { return "key " + e.Entry.Key + " has changed" }
+
+// PrepareRelease must precede the write. It fails for whatever would keep the wait from starting, so that such a mistake
+// publishes nothing. The caller must close the Release.
+func (r *Rollout) PrepareRelease(ctx context.Context) (*Release, error) {
+	if !kv.ValidKey(r.Filter) {
+		return nil, kvclient.Explain(jetstream.ErrInvalidKey, r.Bucket, r.Filter)
+	}
+	if err := r.begin(ctx); err != nil {
+		return nil, err
+	}
+	if err := r.checkExpiry(); err != nil {
+		return nil, err
+	}
+	if _, err := r.readReports(ctx); err != nil {
+		return nil, err
+	}
+	origin := r.start.origin
+	r.Bucket, r.start = origin.Name, nil // A write to a mirror reaches all hosts of its origin.
+	if _, err := origin.Latest(ctx, r.Filter); err != nil {
+		return nil, kvclient.Explain(err, r.Bucket, r.Filter)
+	}
+	w, err := origin.Watch(ctx, natskv.WatchOptions{Filter: r.Filter, UpdatesOnly: true})
+	if err != nil {
+		return nil, kvclient.Explain(err, r.Bucket, r.Filter)
+	}
+	return &Release{rollout: r, origin: origin, watcher: w}, nil
+}
+
+// Close ends the watch of the key.
+func (p *Release) Close() {
+	if p.watcher != nil {
+		p.watcher.Stop()
+		p.watcher = nil
+	}
+}
+
+// Wait is Rollout.Wait for a value that the key has at a revision. A *ChangedError takes precedence over any state of the
+// hosts, because that may be about the other value.
+func (p *Release) Wait(ctx context.Context, value []byte, revision uint64, limit time.Duration) ([]Row, error) {
+	p.value, p.equal, p.newest = value, map[uint64]bool{revision: true}, revision
+	return p.rollout.wait(ctx, limit, func(rows []Row) error {
+		// The key is read after the reports, so it has seen every write that they are about.
+		if err := p.checkKey(ctx); err != nil {
+			return err
+		}
+		for i, row := range rows {
+			// An interrupted watch may have missed another value between two equal ones.
+			if row.Revision != nil && *row.Revision < p.newest && !p.equal[*row.Revision] && !row.Dead() {
+				rows[i].State = Pending
+			}
+		}
+		return nil
+	})
+}
+
+// checkKey fails unless all writes to the key since the awaited one are equal to it.
+func (p *Release) checkKey(ctx context.Context) error {
+	key := p.rollout.Filter
+	latest, err := p.origin.Latest(ctx, key)
+	if err != nil {
+		return kvclient.Explain(err, p.origin.Name, key)
+	}
+	if latest.Revision < p.newest {
+		return &ChangedError{&natskv.Entry{Key: key}}
+	}
+	for p.newest < latest.Revision {
+		e, err := p.nextWrite(ctx)
+		switch {
+		case err != nil && p.differs(latest):
+			return &ChangedError{latest}
+		case err != nil:
+			return fmt.Errorf("cannot read the writes to key %s: %w", key, err)
+		case p.differs(e):
+			return &ChangedError{e}
+		}
+		p.equal[e.Revision], p.newest = true, e.Revision
+	}
+	if p.differs(latest) { // A recreated bucket has reused the revision.
+		return &ChangedError{latest}
+	}
+	return nil
+}
+
+func (p *Release) differs(e *natskv.Entry) bool { return !e.Exists() || !bytes.Equal(e.Value, p.value) }
+
+// nextWrite returns the write that follows p.newest, which must exist.
+func (p *Release) nextWrite(ctx context.Context) (e *natskv.Entry, err error) {
+	ctx, cancel := context.WithTimeout(ctx, p.origin.API().Timeout())
+	defer cancel()
+	for e == nil || e.Revision <= p.newest {
+		if p.watcher == nil {
+			if p.watcher, err = p.origin.Watch(ctx, natskv.WatchOptions{Filter: p.rollout.Filter, From: p.newest + 1}); err != nil {
+				return nil, err
+			}
+		}
+		if e, err = p.watcher.Next(ctx); err != nil {
+			p.Close()
+			if !errors.Is(err, natskv.ErrInterrupted) {
+				return nil, err
+			}
+		}
+	}
+	return e, nil
+}

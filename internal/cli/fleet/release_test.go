@@ -1,0 +1,65 @@
+package fleet
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/test/wait"
+)
+
+// release writes app.a as put --wait does.
+func (s *site) release(value string) (p *Release, revision uint64) {
+	p, err := (&Rollout{Client: s.Client, Bucket: "B", Filter: "app.a", Reports: "R", Hosts: []string{"a"}}).PrepareRelease(s.ctx)
+	s.must(err)
+	s.t.Cleanup(p.Close)
+	revision, err = s.keys.PutString(s.ctx, "app.a", value)
+	s.must(err)
+	return p, revision
+}
+
+func TestReleaseAcceptsOnlyItsValue(t *testing.T) {
+	const unchanged = -1
+	for name, c := range map[string]struct {
+		then    func(*site)
+		changed int // the revision that the error names
+	}{
+		"nothing":        {func(*site) {}, unchanged},
+		"another key":    {func(s *site) { s.put("app.b", "x") }, unchanged},
+		"equal rewrites": {func(s *site) { s.put("app.a", "1"); s.put("app.a", "1") }, unchanged},
+		"another value":  {func(s *site) { s.put("app.a", "1"); s.put("app.a", "2"); s.put("app.a", "3") }, 3},
+		"a failing one":  {func(s *site) { s.put("app.a", "bad") }, 2},
+		"there and back": {func(s *site) { s.put("app.a", "2"); s.put("app.a", "1") }, 2},
+		"delete":         {func(s *site) { s.must(s.keys.Delete(s.ctx, "app.a")) }, 2},
+		"stream purge":   {func(s *site) { s.must(s.Request(s.ctx, "STREAM.PURGE.KV_B", nil, nil)) }, 0},
+		"recreated":      {func(s *site) { s.must(s.JS.DeleteKeyValue(s.ctx, "B")); s.create("B"); s.put("app.a", "2") }, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t)
+			p, revision := s.release("1")
+			c.then(s)
+			s.follow(watching("a"))
+			_, err := p.Wait(s.ctx, []byte("1"), revision, wait.Timeout)
+			changed, ok := errors.AsType[*ChangedError](err)
+			if c.changed == unchanged && err != nil || c.changed != unchanged && (!ok || changed.Entry.Revision != uint64(c.changed)) {
+				t.Errorf("got %v", err)
+			}
+		})
+	}
+}
+
+func TestReleaseDistrustsARevisionThatItHasMissed(t *testing.T) {
+	s := newSite(t)
+	p, revision := s.release("1")
+	s.expect(p.rollout, "a not reported", cli.ExitUnavailable)
+	p.Close() // as after an interruption
+	s.put("app.a", "2")
+	_, version, err := s.VersionedEntries(s.ctx, "B", "app.a", kvclient.WatchOptions{})
+	s.must(err)
+	s.store(report{Export: Export{Host: "a", Bucket: "B", Keys: "app.a"}, Outcome: Outcome{State: Applied, Version: version}})
+	s.put("app.a", "1")
+	if _, err := p.Wait(s.ctx, []byte("1"), revision, 0); err == nil {
+		t.Error("a host with another value is done")
+	}
+}
