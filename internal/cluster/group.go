@@ -29,7 +29,8 @@ type group struct {
 	stateless stateless
 	pace      replica.Pace
 
-	awaits host.Instant // when the local replica was opened, or was last offered a snapshot
+	awaits    host.Instant // when the local replica was opened, or was last offered a snapshot
+	receiving atomic.Int32 // snapshots that are arriving for it
 
 	// stream is nil for the meta group.
 	stream *Stream

@@ -117,8 +117,8 @@ func (s *Stream) unconfigured() bool {
 	return !s.offered.Load() && m != nil && m.ConfigRevision() == 0
 }
 
-// serves reports whether the stream works under the given revision or a later one, as far as can be
-// seen from here. Without a replica here, a known leader has to do.
+// serves reports whether this server can serve the stream under the given revision or a later one. If its requests go to
+// other servers, because it has no replica or one that is not keeping up, the assignment is enough.
 func (s *Stream) serves(revision uint64) bool {
 	if s.Assignment().Revision < revision {
 		return false
@@ -127,6 +127,6 @@ func (s *Stream) serves(revision uint64) bool {
 	if m == nil {
 		return s.hasNoReplica() || s.health.state() != repair.Sound
 	}
-	return s.leader() != 0 && m.ConfigRevision() >= revision ||
+	return s.leader() != 0 && m.ConfigRevision() >= revision || s.awaitsSnapshot() || s.PrefersLeader() ||
 		s.Loss() != nil || s.health.state() == repair.Failed // Nobody should wait for a stream that is lost or has stopped.
 }

@@ -40,6 +40,7 @@ func (c *Cluster) trackProgress() {
 		v := c.vitals.update(o, marks)
 		c.yieldLeadership(v)
 		c.logProgress(before, v)
+		c.reconciler.checkWaits()
 	}
 }
 
@@ -119,6 +120,9 @@ func (g *group) Progress() progress.Replica {
 // PrefersLeader reports whether reads and watchers should go to the leader, because the local replica is not keeping up.
 // It is cheap enough to call for every read.
 func (s *Stream) PrefersLeader() bool {
+	if s.receivesSnapshot() {
+		return true
+	}
 	if s.c.view().Prompt() {
 		return false
 	}

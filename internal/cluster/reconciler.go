@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -82,6 +84,16 @@ func (rc *reconciler) checkReady(s *Stream) {
 	rc.c.registry.mu.RUnlock()
 	if n > 0 {
 		rc.checkKey(s.key)
+	}
+}
+
+// checkWaits checks all waiting requests again, because a replica that falls behind applies nothing that would.
+func (rc *reconciler) checkWaits() {
+	rc.c.registry.mu.RLock()
+	keys := slices.Collect(maps.Keys(rc.waiting)) // order: each is independent
+	rc.c.registry.mu.RUnlock()
+	for _, k := range keys {
+		rc.checkKey(k)
 	}
 }
 

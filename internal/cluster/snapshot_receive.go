@@ -79,6 +79,8 @@ func (s *snapshots) receive(a *transfer.Arrival) error {
 		return err
 	}
 	defer in.release()
+	g.receiving.Add(1)
+	defer g.receiving.Add(-1)
 	if r.LogOnly() {
 		return s.receiveLogOnly(in)
 	}

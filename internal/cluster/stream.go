@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -146,4 +147,26 @@ func (s *Stream) Readable() bool {
 	}
 	st := r.Status()
 	return st.Stopped == nil && !st.LogOnly && st.Applied >= replica.GenesisIndex && !r.DiskRestored()
+}
+
+// UsableMachine is Machine for callers that can turn to another server. It returns nil while the local replica awaits a
+// snapshot, because its machine is empty or outdated for as long as the transfer takes.
+func (s *Stream) UsableMachine() *stream.Stream {
+	if s.awaitsSnapshot() {
+		return nil
+	}
+	return s.Machine()
+}
+
+// awaitsSnapshot reports whether the local replica is empty, is receiving a snapshot, or is far behind its leader. A
+// replica whose snapshot is queued or was refused can tell only by its lag.
+func (s *Stream) awaitsSnapshot() bool {
+	r := s.rep.Load()
+	return r != nil && r.Status().Applied < replica.GenesisIndex || s.receivesSnapshot() ||
+		!s.c.view().Prompt() && s.Progress() == progress.Behind
+}
+
+// receivesSnapshot reports whether a snapshot is arriving, and another server leads.
+func (s *Stream) receivesSnapshot() bool {
+	return s.receiving.Load() > 0 && s.leader() != 0 && s.leader() != s.c.ServerID()
 }

@@ -118,7 +118,7 @@ func (c streamCall) unlessConsumersExceed(cfg *api.StreamConfig, fn func()) {
 				check(&info.Config)
 			}
 		}
-		if m := cs.Machine(); m != nil { // During a failover no server reports the replicated consumers.
+		if m := cs.UsableMachine(); m != nil { // During a failover no server reports the replicated consumers.
 			for _, e := range m.Consumers().List() {
 				check(&e.Config)
 			}

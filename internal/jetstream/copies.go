@@ -73,7 +73,7 @@ func (c streamCall) page() {
 	if cs == nil {
 		return
 	}
-	m := cs.Machine()
+	m := cs.UsableMachine()
 	if m == nil || cs.Assignment().Group != q.Group {
 		c.refer(cs)
 		return

@@ -238,7 +238,7 @@ func (c consumerCall) consumersEverywhere(cs *cluster.Stream, done func(infos []
 		slices.SortStableFunc(infos, byName)
 		infos = slices.CompactFunc(infos, func(a, b *api.ConsumerInfo) bool { return a.Name == b.Name })
 		var missing []string
-		if m := cs.Machine(); m != nil {
+		if m := cs.UsableMachine(); m != nil {
 			for _, e := range m.Consumers().List() {
 				if _, ok := slices.BinarySearchFunc(infos, &api.ConsumerInfo{Name: e.Name()}, byName); !ok {
 					missing = append(missing, e.Name())

@@ -40,7 +40,8 @@ type testCluster struct {
 
 	adjust func(server int, w *World) // may be nil
 
-	opened sync.Map // *cluster.Cluster by server
+	opened  sync.Map // *cluster.Cluster by server
+	brokers sync.Map // *broker.Broker by server
 
 	mu  sync.Mutex
 	log strings.Builder
@@ -115,7 +116,10 @@ func (c *testCluster) startStandalone(i int, more string) {
 	if c.adjust != nil {
 		c.adjust(i, &o.World)
 	}
-	o.World.Opened = func(_ *broker.Broker, cl *cluster.Cluster) { c.opened.Store(i, cl) }
+	o.World.Opened = func(b *broker.Broker, cl *cluster.Cluster) {
+		c.brokers.Store(i, b)
+		c.opened.Store(i, cl)
+	}
 	go func() { ended <- Run(ctx, o) }()
 	c.stops[i] = func() {
 		cancel()

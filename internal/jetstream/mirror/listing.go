@@ -86,7 +86,7 @@ func (l listing) open() (from originReader, group func() uint64, closeOrigin fun
 	if cs == nil {
 		return nil, nil, nil, errOriginSilent
 	}
-	switch m := cs.Machine(); {
+	switch m := cs.UsableMachine(); {
 	case m != nil:
 		from = localOrigin{Stream: m, detail: l.detail}
 	case c.to.svc.requests == nil:

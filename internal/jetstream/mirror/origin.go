@@ -301,7 +301,7 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 
 // originOf returns the reader for an origin in this cluster.
 func (c *copier) originOf(cs *cluster.Stream) (originReader, *api.Error) {
-	if m := cs.Machine(); m != nil {
+	if m := cs.UsableMachine(); m != nil {
 		c.far.Store(nil)
 		return localOrigin{Stream: m, feed: c.feedCursor(), group: cs, copier: c}, nil
 	}

@@ -106,7 +106,7 @@ func (p *pruner) originInfo() *api.StreamInfo {
 	if cs == nil {
 		return nil
 	}
-	if m := cs.Machine(); m != nil {
+	if m := cs.UsableMachine(); m != nil {
 		return localInfo(cs.Config(), m)
 	}
 	to := cs.Route().Nearest()
