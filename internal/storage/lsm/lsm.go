@@ -382,8 +382,9 @@ func (e *Engine) dispose() error {
 	return e.db.apply(b)
 }
 
-// Reclaimable implements storage.Engine. The database gives back space when it compacts.
-func (e *Engine) Reclaimable() int64 { return 0 }
+// Reclaimable implements storage.Engine. It counts the replaced states of all engines of the store, because the checkpoint
+// of any engine removes them. The database frees other space by itself.
+func (e *Engine) Reclaimable() int64 { return e.db.garbageBytes() }
 
 // Compact implements storage.Engine. The database does that by itself.
 func (e *Engine) Compact() (more bool, err error) { return false, nil }

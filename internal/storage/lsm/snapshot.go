@@ -81,10 +81,12 @@ func (f *frozen) writeStep(sw *storage.SnapshotWriter, step *bytes.Buffer, next 
 func (d *database) pinnedBytes() int64 { return int64(d.Metrics().Snapshots.PinnedSize) }
 
 // LiveDiskBytes implements storage.DiskUser. It includes removed data that no compaction has reached yet.
-func (e *Engine) LiveDiskBytes() int64 {
-	bytes, err := e.db.EstimateDiskUsage(e.current.Load().all())
+func (e *Engine) LiveDiskBytes() int64 { return e.db.diskBytes(e.current.Load().keyed) }
+
+func (d *database) diskBytes(k keyed) int64 {
+	bytes, err := d.EstimateDiskUsage(k.all())
 	if err != nil {
-		return 0 // WriteSnapshot reports the unreadable table.
+		return 0 // The next read of the table reports the error.
 	}
 	return int64(min(bytes, math.MaxInt64))
 }

@@ -365,18 +365,32 @@ func (d *database) users(k keyed) *users {
 	})
 }
 
-// collect removes the garbage. What it does not come to is removed when the store is next opened.
+// collect removes the states that snapshots have replaced. After a failure, the next call continues.
 func (d *database) collect() error {
 	d.mu.Lock()
 	garbage := d.mu.garbage
 	d.mu.garbage = nil
 	d.mu.Unlock()
-	for _, k := range garbage {
+	for i, k := range garbage {
 		if err := d.discard(k); err != nil {
+			d.mu.Lock()
+			d.mu.garbage = append(d.mu.garbage, garbage[i:]...)
+			d.mu.Unlock()
 			return err
 		}
 	}
 	return nil
+}
+
+// garbageBytes estimates the disk space that collect would free. It is 0 only if collect has nothing to do.
+func (d *database) garbageBytes() (total int64) {
+	d.mu.Lock()
+	garbage := slices.Clone(d.mu.garbage)
+	d.mu.Unlock()
+	for _, k := range garbage {
+		total += max(d.diskBytes(k), 1)
+	}
+	return total
 }
 
 // durableState reads the state of an engine as it is on disk; nil if there is none.
