@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/transfer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -39,6 +41,7 @@ type snapshotSpace struct {
 // shortage is a transfer's failure for lack of space on this server.
 type shortage struct {
 	need, room int64 // the bytes that the transfer needs, and those that were available
+	outdated   int64 // the size of the replica that the snapshot replaces
 	at         time.Time
 	sending    bool
 	atLeast    bool        // need is only a lower bound
@@ -86,6 +89,10 @@ type RebuildShortage struct {
 	AtLeast  bool  // Bytes is only a lower bound
 	Replicas int   // that are waiting for it
 	Sending  bool  // the replicas are on other servers
+
+	Outdated   int64 // the size of the waiting replicas, which stay on disk until their snapshots are installed
+	Damaged    int64 // the size of DamagedDir
+	DamagedDir string
 }
 
 func (s RebuildShortage) String() string {
@@ -97,11 +104,16 @@ func (s RebuildShortage) String() string {
 	if s.AtLeast {
 		about = "at least"
 	}
-	lacks := fmt.Sprintf("it needs %s %d MiB more disk space", about, (s.Bytes+1<<20-1)>>20)
+	text := fmt.Sprintf("it needs %s %d MiB more disk space", about, (s.Bytes+1<<20-1)>>20)
 	if s.Sending {
-		return lacks + " to keep the writes that arrive while it rebuilds " + replicas + " on other servers; add space, raise transfer_rate or write less"
+		text += " to keep the writes that arrive while it rebuilds " + replicas + " on other servers; add space, raise transfer_rate or write less"
+	} else {
+		text += " to rebuild " + replicas + "; add space, and the rebuild continues by itself"
 	}
-	return lacks + " to rebuild " + replicas + "; add space, and the rebuild continues by itself"
+	if s.Damaged >= 1<<20 {
+		text += fmt.Sprintf("; deleting %s/ frees %d MiB, and is safe unless a bucket is lost, diverged or without a quorum", s.DamagedDir, s.Damaged>>20)
+	}
+	return text
 }
 
 // RebuildShortages returns the space that this server lacks as a receiver and as a sender of snapshots.
@@ -119,16 +131,35 @@ func (c *Cluster) RebuildShortages() (all []RebuildShortage) {
 					room = s.room
 				}
 				sum.Bytes += s.need
+				sum.Outdated += s.outdated
 				sum.Replicas++
 				sum.AtLeast = sum.AtLeast || s.atLeast
 			}
 		}
 		if sum.Replicas > 0 {
 			sum.Bytes -= room // They all compete for the same room.
+			sum.DamagedDir = filepath.Join(c.opts.Dir, host.DamagedDir)
+			sum.Damaged = treeBytes(c.opts.FS, sum.DamagedDir)
 			all = append(all, sum)
 		}
 	}
 	return all
+}
+
+// treeBytes returns the size of the files at or below a path. It skips what it cannot read.
+func treeBytes(fsys vfs.FS, path string) (total int64) {
+	info, err := fsys.Stat(path)
+	if err != nil {
+		return 0
+	}
+	if !info.IsDir() {
+		return info.Size()
+	}
+	names, _ := fsys.List(path)
+	for _, name := range names {
+		total += treeBytes(fsys, filepath.Join(path, name))
+	}
+	return total
 }
 
 // storedBytes returns the uncompressed size of the local replica's messages and retention window.
@@ -232,9 +263,10 @@ func (in *inbound) failed(err error) error {
 	need := max(in.arrival.Space, in.room, measureBytes)
 	need += need / overheadShare
 	g, r, applied := in.g, in.r, in.r.Status().Applied
-	in.s.space.note(in.member(), shortage{need: need, room: in.room, atLeast: in.arrival.Space <= max(in.room, 0), at: time.Now(), stands: func() bool {
-		return g.rep.Load() == r && r.Status().Applied == applied
-	}})
+	in.s.space.note(in.member(), shortage{
+		need: need, room: in.room, outdated: g.diskBytes(), atLeast: in.arrival.Space <= max(in.room, 0), at: time.Now(),
+		stands: func() bool { return g.rep.Load() == r && r.Status().Applied == applied },
+	})
 	g.logger().Warn("Too little disk space to receive a snapshot", "needed_bytes", need, "missing_bytes", need-in.room)
 	return fmt.Errorf("server %q lacks about %d bytes of disk space for the snapshot", in.s.host.Options.Name, need-in.room)
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cleatkv/cleat/test/wait"
 )
@@ -89,6 +91,16 @@ func TestRebuildNeedsSpaceForOneCopy(t *testing.T) {
 		})
 		if s := lacks[0]; len(lacks) != 1 || s.Sending || s.AtLeast || s.Replicas != 1 || s.Bytes <= 0 || s.Bytes > largeValues*largeValueBytes {
 			t.Fatalf("shortages: %+v", lacks)
+		}
+		if text := lacks[0].String(); strings.Contains(text, "damaged") || lacks[0].Outdated != 0 {
+			t.Errorf("an empty disk is advised to delete something: %+v", lacks[0])
+		}
+		damaged := lacks[0].DamagedDir
+		if err := errors.Join(disk.MkdirAll(damaged+"/g1-r1", 0o755), durable.Replace(disk, damaged+"/g1-r1/block", ".new", make([]byte, 1<<20))); err != nil {
+			t.Fatal(err)
+		}
+		if text := fmt.Sprint(c.servers[2].RebuildShortages()); !strings.Contains(text, "damaged/ frees 1 MiB") {
+			t.Errorf("shortages: %s", text)
 		}
 		if err := c.servers[2].Stream("$G", "KV_b").Healthy(); !strings.Contains(fmt.Sprint(err), "too little free space") {
 			t.Errorf("health: %v", err)

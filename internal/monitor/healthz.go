@@ -25,6 +25,9 @@ type HealthWarning struct {
 	Storage string `json:"storage,omitempty"` // of a quota: "file" or "memory"
 	Bytes   int64  `json:"bytes,omitempty"`   // of a rebuild: the disk space that is missing
 	Warning string `json:"warning"`
+
+	// OutdatedBytes is the size of the replicas that a rebuild is to replace. An empty disk would not have to hold them.
+	OutdatedBytes int64 `json:"outdated_bytes,omitempty"`
 }
 
 // CheckSubject is where a client of any account asks its server for the findings of `cleat cluster check`.

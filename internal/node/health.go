@@ -125,7 +125,7 @@ func (h nodeHealth) warnings(q monitor.HealthQuery) (all []monitor.HealthWarning
 		all = append(all, monitor.HealthWarning{Type: monitor.HealthPeer, Peer: e.Server, Via: n.cluster.ReachedVia(e.ID), Warning: e.Error()})
 	}
 	for _, s := range n.cluster.RebuildShortages() {
-		all = append(all, monitor.HealthWarning{Type: monitor.HealthRebuild, Bytes: s.Bytes, Warning: s.String()})
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthRebuild, Bytes: s.Bytes, OutdatedBytes: s.Outdated, Warning: s.String()})
 	}
 	if err := n.cluster.Impairment(); err != nil && n.cluster.MetaHealthy() == nil {
 		all = append(all, monitor.HealthWarning{Type: monitor.HealthProgress, Warning: err.Error()})

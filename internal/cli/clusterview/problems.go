@@ -94,7 +94,7 @@ func (v *View) Problems(want Expectations) []Problem {
 			switch peer := v.Server(w.Peer); {
 			case w.Type == monitor.HealthQuota: // See quotaProblems.
 			case w.Type == monitor.HealthRebuild:
-				add(Warning, "server %s: %s%s", s.Name, w.Warning, v.diskAdvice(s))
+				add(Warning, "server %s: %s%s", s.Name, w.Warning, v.rebuildAdvice(s, w))
 			case w.Peer == "" || peer == nil || peer.Online: // An offline peer is reported as a problem of its own.
 				add(Warning, "server %s: %s", s.Name, w.Warning)
 			}

@@ -39,16 +39,31 @@ func (v *View) diskAdvice(s *Server) string {
 	return v.windowAdvice(s, monitor.HealthWarning{Storage: api.FileStorage.String()})
 }
 
-// windowAdvice names the largest retention windows that count toward a warning's quota, as a suffix for its text.
+// rebuildAdvice returns the remedies for a rebuild that lacks space which the server cannot judge itself, as a suffix for
+// its warning. The one that loses nothing comes first.
+func (v *View) rebuildAdvice(s *Server, w monitor.HealthWarning) (advice string) {
+	// Only the system account sees whether other accounts need the disk, so the advice includes that check.
+	if r, err := v.OKToStop(s.Name, true); w.OutdatedBytes > 0 && (err != nil || r.OK) {
+		advice = fmt.Sprintf("; replacing the server frees the %s of its outdated replicas: if `cleat cluster ok-to-stop %s --for-good` agrees, "+
+			"restart it with an empty data directory", cli.Bytes(uint64(w.OutdatedBytes)), cli.Words(s.Name))
+	}
+	w.Storage = api.FileStorage.String()
+	return advice + v.windowAdvice(s, w)
+}
+
+// windowAdvice names the largest retention windows that count toward a warning's quota, as a suffix for its text. It
+// returns "" if all of them together are smaller than the bytes that the warning lacks.
 func (v *View) windowAdvice(s *Server, w monitor.HealthWarning) string {
 	var groups []*Group
+	var total uint64
 	for _, g := range v.Groups {
 		counts := g.accountID == w.Account || w.Account == "" && g.on(s.Name)
 		if counts && g.windowBytes > 0 && (w.Storage == "" || w.Storage == g.storage.String()) {
-			groups = append(groups, g)
+			groups, total = append(groups, g), total+g.windowBytes
 		}
 	}
-	if len(groups) == 0 {
+	missing := uint64(max(w.Bytes, 0))
+	if total <= missing {
 		return ""
 	}
 	slices.SortStableFunc(groups, func(a, b *Group) int { return cmp.Compare(b.windowBytes, a.windowBytes) })
@@ -56,6 +71,14 @@ func (v *View) windowAdvice(s *Server, w monitor.HealthWarning) string {
 	for _, g := range groups[:min(len(groups), windowsShown)] {
 		largest = append(largest, fmt.Sprintf("%s (%s)", g.name(), cli.Bytes(g.windowBytes)))
 	}
-	return fmt.Sprintf("; largest retention windows: %s; a user of its account can halve the first with `cleat kv edit %s --retain-bytes %d`",
-		strings.Join(largest, ", "), cli.Words(BucketOf(groups[0].Stream)), groups[0].windowBytes/2)
+	first := groups[0].windowBytes
+	action, bound := "halve the first", first/2
+	switch {
+	case missing >= first:
+		action = "shrink several of them, and start"
+	case missing > first-bound:
+		action, bound = "shrink the first", first-missing
+	}
+	return fmt.Sprintf("; largest retention windows: %s; a user of its account can %s with `cleat kv edit %s --retain-bytes %d`",
+		strings.Join(largest, ", "), action, cli.Words(BucketOf(groups[0].Stream)), bound)
 }

@@ -38,3 +38,28 @@ func TestQuotaWarningNamesTheLargestWindows(t *testing.T) {
 		t.Errorf("the warning blocks a restart: %+v, %v", r, err)
 	}
 }
+
+// A rebuild that lacks space is advised only what is safe and could suffice.
+func TestRebuildAdvice(t *testing.T) {
+	for name, c := range map[string]struct {
+		server            string
+		missing, outdated int64
+		want, unwanted    string
+	}{
+		"half a window suffices":   {"n2", 500, 0, "halve the first with `cleat kv edit b --retain-bytes 500`", "replacing"},
+		"most of one suffices":     {"n2", 900, 0, "shrink the first with `cleat kv edit b --retain-bytes 100`", "replacing"},
+		"only two suffice":         {"n3", 1200, 0, "shrink several", "replacing"},
+		"no window suffices":       {"n2", 1200, 4096, "replacing the server frees the 4", "retain-bytes"},
+		"it has the only replica":  {"n3", 2000, 4096, "lacks space", "replacing"},
+		"it has nothing to delete": {"n2", 2000, 0, "lacks space", ";"},
+	} {
+		v := sampleView()
+		for i, g := range v.Groups {
+			g.accountID, g.storage, g.windowBytes = g.Account, api.FileStorage, []uint64{1000, 600}[i]
+		}
+		v.Server(c.server).Warnings = []monitor.HealthWarning{{Type: monitor.HealthRebuild, Warning: "lacks space", Bytes: c.missing, OutdatedBytes: c.outdated}}
+		if got := v.Problems(Expectations{}); len(got) != 1 || !strings.Contains(got[0].Text, c.want) || strings.Contains(got[0].Text, c.unwanted) {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
