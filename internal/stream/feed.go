@@ -15,9 +15,10 @@ import (
 type removalCause uint8
 
 const (
-	byOther      removalCause = iota // an expiry, a limit, a rollup or a message delete
-	byCompaction                     // the key is deleted already
-	byPurge                          // the values are erased
+	byOther        removalCause = iota // an expiry, a limit, a rollup or a message delete
+	byCompaction                       // the key is deleted already
+	byPurge                            // the values are erased
+	byMissedMarker                     // a mirror's origin has removed a newer revision, which the mirror never received
 )
 
 // purgeCause distinguishes a purge from a client's compaction, which purges one deleted key.
@@ -40,7 +41,8 @@ func (a *apply) feedRemoval(e *Event) {
 	}
 	left, ok := a.tx.Subject(e.Subject)
 	e.Entry, e.Visible = rec.entry, a.cause != byCompaction && left.Last < e.Seq
-	rec.removals = append(rec.removals, changelog.KeyRemoval{Visible: e.Visible, KeyRemoval: api.KeyRemoval{
+	e.Dropped = e.Visible && (a.cause == byMissedMarker || a.cause == byPurge && a.set.Config.Mirror != nil)
+	rec.removals = append(rec.removals, changelog.KeyRemoval{Visible: e.Visible, Dropped: e.Dropped, KeyRemoval: api.KeyRemoval{
 		Subject: e.Subject, Seq: e.Seq, After: a.tx.State().LastSeq, Single: ok && left.First < e.Seq, Purged: a.cause == byPurge,
 	}})
 }

@@ -72,6 +72,9 @@ func (a *apply) mirrorRemoval(subj string, seq uint64, single, purged bool) erro
 		return nil // The mirror's own limits decide how much history a current key keeps.
 	case header.IsMarker(newest.Header):
 		defer a.compacting(newest.Seq)()
+	case newest.Seq < seq:
+		a.cause = byMissedMarker
+		defer func() { a.cause = byOther }()
 	}
 	if !single {
 		return a.removeSubjectBelow(subj, seq+1)

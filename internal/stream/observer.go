@@ -30,6 +30,7 @@ type Event struct {
 	Removed   bool
 	Withdrawn bool   // only on streams with a change log
 	Visible   bool   // see Entry
+	Dropped   bool   // see changelog.KeyRemoval
 	Expiry    uint32 // of a withdrawn change; see changelog.Withdrawal
 	PurgedBy  uint64 // likewise
 	Entry     uint64 // not 0 for a removal that the feed reports; see changelog.KeyRemoval

@@ -87,6 +87,7 @@ func (c *Consumer) notify(r storage.Reader, events []stream.Event) (wake bool) {
 		case e.Removed:
 			wake = c.machine.Removed(r, e.Seq, e.Subject) || wake
 			wake = e.Entry != 0 && c.machine.KeyRemoved(e.Entry, e.Visible) || wake
+			wake = e.Dropped && c.machine.KeyDropped() || wake
 		case e.Withdrawn:
 			c.machine.Withdrawn(changelog.Withdrawal{Seq: e.Seq, PurgedBy: e.PurgedBy, Expiry: e.Expiry})
 		default:

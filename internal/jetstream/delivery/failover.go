@@ -1,7 +1,6 @@
 package delivery
 
 import (
-	"encoding/json"
 	"slices"
 	"sync"
 	"time"
@@ -476,86 +475,4 @@ func (f *failover) responsible(set *Set, w *remoteWatcher, client string, now ti
 		w.seen = now
 	}
 	return now.Sub(w.seen) >= leaderDelay
-}
-
-// saveLoop writes the watchers file. It is separate from run, so that announcements to peers never wait for the disk.
-func (f *failover) saveLoop() {
-	for {
-		select {
-		case <-f.done:
-			return
-		case <-f.wakeSave:
-		}
-		f.mu.Lock()
-		wait := time.Until(f.saveAt)
-		f.mu.Unlock()
-		select {
-		case <-f.done:
-			return
-		case <-time.After(wait):
-		}
-		f.save(time.Now(), false)
-	}
-}
-
-// save writes the state of the local watchers to disk if it has changed, so that they can be recreated after a restart.
-// final is set for the last call, at shutdown.
-func (f *failover) save(now time.Time, final bool) {
-	defer panics.Contain(f.svc.opts.Logger, "saving watchers")
-	f.saving.Lock()
-	defer f.saving.Unlock()
-	f.mu.Lock()
-	if f.finalSaved || !f.dirty || now.Before(f.saveAt) && !final {
-		f.finalSaved = f.finalSaved || final
-		f.mu.Unlock()
-		return
-	}
-	f.dirty, f.finalSaved = false, final
-	announced := f.listAnnounced()
-	f.mu.Unlock()
-	var all []watcherUpdate
-	for _, c := range announced {
-		all = append(all, watcherUpdate{Account: c.set.group.Account(), Stream: c.set.group.Name(), Active: stateOf(c)})
-	}
-	b, err := json.Marshal(all)
-	if err == nil {
-		err = f.cluster.Keep(watchersFile, b)
-	}
-	if err != nil {
-		f.svc.opts.Logger.Warn("Failed to save watcher state; watchers may not resume after a restart", "file", watchersFile, "error", err)
-	}
-	f.mu.Lock()
-	f.saveAt = now.Add(max(saveEvery, saveShare*time.Since(now)))
-	f.mu.Unlock()
-}
-
-// listAnnounced requires f.mu.
-func (f *failover) listAnnounced() (all []*Consumer) {
-	for c := range f.announced { // order: readers do not depend on it
-		all = append(all, c)
-	}
-	return all
-}
-
-// load reads the watchers that this server saved before it restarted, and marks them as lost so that they are
-// recreated.
-func (f *failover) load() {
-	var all []watcherUpdate
-	b, err := f.cluster.Kept(watchersFile)
-	if err == nil && b != nil {
-		err = json.Unmarshal(b, &all)
-	}
-	if err != nil {
-		f.svc.opts.Logger.Warn("Failed to read the saved watchers", "file", watchersFile, "error", err)
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, u := range all {
-		for _, w := range u.Active {
-			k := watcherKey{u.Account, u.Stream, w.Config.Name}
-			if f.remote[k] == nil { // No other server has taken it over.
-				f.rememberLost(k, &remoteWatcher{server: f.cluster.ServerID(), watcherState: w})
-			}
-		}
-	}
 }

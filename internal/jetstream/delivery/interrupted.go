@@ -38,6 +38,9 @@ type openView struct {
 	// Continued marks a view whose client has resumed. The entry stays, because its old consumer may still report it.
 	Continued bool `json:"continued,omitempty"`
 
+	// Age is set only in the watchers file, so that restarts do not keep a view forever.
+	Age time.Duration `json:"age,omitempty"`
+
 	since time.Time
 }
 
@@ -84,9 +87,10 @@ func (o *openViews) add(account string, v *openView) {
 	if o.all == nil {
 		o.all, o.counts = make(map[openViewKey][]openView), make(map[string]int)
 	}
-	entry, key := *v, openViewKey{account, v.Watch}
-	if entry.since = time.Now(); entry.since.Sub(o.swept) > time.Minute {
-		o.swept = entry.since
+	entry, key, now := *v, openViewKey{account, v.Watch}, time.Now()
+	entry.since, entry.Age = now.Add(-v.Age), 0
+	if now.Sub(o.swept) > time.Minute {
+		o.swept = now
 		for k := range o.all { // order: each is independent
 			o.drop(k, openView.expired)
 		}
@@ -111,6 +115,21 @@ func (o *openViews) list(account, watch string) []openView {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return slices.Clone(o.all[openViewKey{account, watch}])
+}
+
+// updates returns the views in the form of the watchers file.
+func (o *openViews) updates() (all []watcherUpdate) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for k, views := range o.all { // order: readers do not depend on it
+		for _, v := range views {
+			if !v.expired() {
+				v.Age = time.Since(v.since)
+				all = append(all, watcherUpdate{Account: k.account, Interrupted: &v})
+			}
+		}
+	}
+	return all
 }
 
 // drop requires o.mu.
@@ -254,5 +273,8 @@ func (s *Set) planView(r storage.Reader, spec *consumer.Spec, from uint64) {
 	spec.FeedStart = s.planResume(r, spec.FeedStart.Log, &spec.Config, max(from, *view+1))
 	if from <= *view && spec.FeedStart.Log != nil {
 		spec.ContinueView(r, from)
+	}
+	if _, asks := spec.Config.View(); asks && s.group.Config().Mirror != nil && spec.FeedStart.Log != nil {
+		spec.Dropped = spec.FeedStart.Log.At(r).Dropped(r, consumer.Filters(&spec.Config), max(from-1, *view))
 	}
 }

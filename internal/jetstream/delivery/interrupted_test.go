@@ -168,6 +168,15 @@ func TestOtherResumesKeepTheirChanges(t *testing.T) {
 		"another process":     {func(g *group) { g.subscribe(2, listing).lose(nil) }, []uint64{2, 3, 4}},
 		"a watch with values": {func(g *group) { g.subscribe(1, values).lose(nil) }, []uint64{2, 3, 4}},
 		"running listing":     {func(g *group) { g.subscribe(1, listing).read(3) }, []uint64{2, 3, 4}},
+		"interrupted listing that is subscribed again": {func(g *group) {
+			o := g.subscribe(1, listing)
+			o.lose(nil)
+			client := g.account.Broker().NewClient(1, nil, 1<<20) // Nothing is sent to it.
+			client.Bind(g.account, broker.Identity{}, broker.Traits{})
+			if err := client.Subscribe(o.cfg.DeliverSubject, "", "1"); err != nil {
+				g.t.Fatal(err)
+			}
+		}, []uint64{2, 3, 4}},
 		"finished listing": {func(g *group) {
 			o := g.subscribe(1, listing)
 			o.read(3)

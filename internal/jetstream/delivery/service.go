@@ -15,7 +15,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
@@ -154,10 +153,14 @@ func (s *Service) forget(g Group) {
 // Drain ends all consumers because the server is shutting down. It must be called before client connections are closed,
 // so that open pull requests get a status.
 func (s *Service) Drain() {
-	s.failover.save(time.Now(), true)
 	s.mu.RLock()
 	sets := slices.Collect(maps.Values(s.sets)) // order: each is independent
 	s.mu.RUnlock()
+	var all []*Consumer
+	for _, set := range sets {
+		all = append(all, set.close()...) // First, so that no watcher begins after the record.
+	}
+	s.failover.recordAll(all)
 	for _, set := range sets {
 		set.end(consumer.EndShutdown)
 	}

@@ -109,12 +109,17 @@ func (s *Set) Stop() {
 
 // end removes all consumers and refuses new ones.
 func (s *Set) end(status string) {
+	for _, c := range s.close() {
+		s.remove(c, status)
+	}
+}
+
+// close refuses new consumers, and returns the existing ones.
+func (s *Set) close() []*Consumer {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
-	for _, c := range s.List() {
-		s.remove(c, status)
-	}
+	return s.List()
 }
 
 // Len returns the number of consumers on this server.

@@ -45,7 +45,7 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		//     failover. Only its own create request shows its exact position, and so whether it missed any.
 		//   - The watcher is a pull consumer. Its client keeps reading briefly after a sequence mismatch, so it could
 		//     accept a wrong message if consumer sequences were reused.
-		incomplete := spec.FeedStart.Skipped != consumer.Gap{}
+		incomplete := spec.FeedStart.Skipped != consumer.Gap{} || spec.Dropped
 		lost := s.group.IsLeader() && w.Delivered.Stream > r.State().LastSeq
 		_, asksForGaps := w.Config.View()
 		if w.Delivered.Consumer > 0 && (incomplete || lost || w.Pull != nil) || incomplete && (asksForGaps || s.group.Config().StrictResume()) {
@@ -54,7 +54,11 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		}
 		return spec
 	}
-	c, _ := s.beginLocal(source, s.sched.clock.now(), plan, &w.Config)
+	c, _ := s.beginLocal(source, s.sched.clock.now(), func(r storage.Reader) consumer.Spec {
+		spec := plan(r)
+		spec.TakenOver = true
+		return spec
+	}, &w.Config)
 	if c == nil {
 		return
 	}

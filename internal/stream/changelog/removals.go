@@ -1,6 +1,7 @@
 package changelog
 
 import (
+	"cmp"
 	"slices"
 	"sort"
 	"strings"
@@ -27,6 +28,7 @@ type KeyRemoval struct {
 	api.KeyRemoval
 	Entry   uint64 // the index of its Raft log entry
 	Visible bool   // it may have changed the key's value
+	Dropped bool   // a mirror has removed the key, and may have missed its delete marker
 }
 
 func (k *KeyRemoval) bytes() int { return int(unsafe.Sizeof(*k)) + len(k.Subject) }
@@ -45,13 +47,16 @@ type recentRemovals struct {
 	floor RemovalCursor // the oldest position that list serves, by either field
 	end   RemovalCursor
 	start uint64 // the Raft log entry after which it began
+
+	dropped     *Vanished // one more than the After of the latest Dropped removals, which may have left list
+	droppedFrom uint64    // the oldest position that dropped serves
 }
 
 // StartRemovals forgets all removals. It must follow NewLog and Reset, with the index of the last applied log entry.
 func (l *Log) StartRemovals(applied uint64) {
 	l.removals = recentRemovals{floor: RemovalCursor{Entry: applied}, start: applied, end: RemovalCursor{l.last, applied}}
 	if l.last > 0 {
-		l.removals.floor.After = l.last + 1
+		l.removals.floor.After, l.removals.droppedFrom = l.last+1, l.last+1
 	}
 }
 
@@ -60,12 +65,31 @@ func (l *Log) AppendRemovals(entry, last uint64, removals []KeyRemoval) {
 	m := &l.removals
 	m.end = RemovalCursor{last, entry}
 	for _, k := range removals {
+		if k.Dropped {
+			dropped := *cmp.Or(m.dropped, new(Vanished)) // Frozen views share the previous one.
+			dropped.Add(k.Subject, k.After+1)
+			m.dropped = &dropped
+		}
 		k.Entry, k.Subject = entry, strings.Clone(k.Subject)
 		for m.list, m.bytes = append(m.list, k), m.bytes+k.bytes(); m.bytes > removalBytesMax; m.list = m.list[1:] {
 			oldest := &m.list[0]
 			m.floor, m.bytes = RemovalCursor{oldest.After + 1, oldest.Entry}, m.bytes-oldest.bytes()
 		}
 	}
+}
+
+// Dropped reports whether a mirror may have dropped a matching key since it stored a revision. r must be a frozen view.
+func (l *Log) Dropped(r storage.Reader, filters []string, after uint64) bool {
+	m := &l.removals
+	if m.dropped != nil && m.dropped.Highest(filters) > after {
+		return true
+	}
+	if after >= m.droppedFrom {
+		return false
+	}
+	// The archive does not record why a key was removed, so any removal counts.
+	found, _ := l.Removals(r, api.FeedValues, filters, RemovalCursor{After: after})
+	return slices.ContainsFunc(found, func(k api.KeyRemoval) bool { return k.After < m.droppedFrom })
 }
 
 // RemovalsEnd returns the position of a reader that has all removals.

@@ -31,6 +31,10 @@ type Spec struct {
 	// Watched is set for an ordered push watcher, and Receipt if it continues at Delivered; see receipt.go.
 	Watched Watched
 	Receipt Receipt
+	// Dropped is set if a mirror may have dropped a watched key since the position at which the watcher resumes.
+	Dropped bool
+	// TakenOver is set if the consumer continues a watcher whose server was lost.
+	TakenOver bool
 	// Replica is set if Config asks for the feed.
 	Replica Replica
 	// View is set for a watcher with initial values, also after it has delivered them; see view.go.
@@ -54,6 +58,7 @@ type Consumer struct {
 	view      api.View
 
 	reportsDeletes bool // see breakSequence
+	dropped        bool // see KeyDropped
 
 	source  source
 	events  *events // nil unless it has asked for the feed
@@ -63,6 +68,10 @@ type Consumer struct {
 	receipt receipt
 	pins    pins
 	groups  []string // cfg.PriorityGroups in sorted order; nil until hasGroup needs them
+
+	// returning is set for a watcher whose client has heard nothing for a while. Its first heartbeat is then due
+	// immediately, because a client that times out before its first delivery starts over at revision 1.
+	returning bool
 
 	ackPrefix string // of the reply subjects of messages
 	bound     bool   // the deliver subject has interest
@@ -93,7 +102,7 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		stream: spec.Stream, name: spec.Name, cfg: spec.Config, created: spec.Created, start: spec.Start, view: spec.View,
 		acks: acks, deliverTo: spec.Config.DeliverAddress(),
 		ackPrefix: "$JS.ACK." + spec.Stream + "." + spec.Name + ".",
-		unbound:   now, lastAsked: now,
+		unbound:   now, lastAsked: now, returning: spec.TakenOver,
 	}
 	if acks != nil {
 		acks.mayExhaust = spec.MayExhaust

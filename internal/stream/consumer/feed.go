@@ -150,7 +150,8 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 
 // countHole records that the watcher may have skipped changes because the bucket is a mirror that missed some revisions
 // of its origin. The keys of those revisions are unknown, so any watcher may be affected. It need only be called when a
-// change is pending: if a watched key missed a revision, a newer change of that key always follows.
+// change is pending: if a watched key missed a revision, either a newer change of that key follows, or the mirror drops
+// the key; see Consumer.KeyDropped.
 func (f *feed) countHole(log *changelog.Log) {
 	if hole := log.Hole(); hole >= f.holesFrom {
 		catchingUp := f.catchingUp // A loss from the cursor's range is still to be counted.

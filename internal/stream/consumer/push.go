@@ -102,8 +102,12 @@ func (c *Consumer) bind(t *Turn) {
 			c.flow.paced, c.flow.window = true, pacedWindowMin
 		}
 		c.putOffHeartbeat(t.Now)
+		if c.returning && c.heartbeat != 0 {
+			c.heartbeat = t.Now
+		}
 		return
 	}
+	c.returning = c.receipt.watched != nil
 	// The subscriber is gone. Restart flow control, because the next subscriber has not been sent anything yet.
 	c.unbound = t.Now
 	c.Doubt()

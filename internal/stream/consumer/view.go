@@ -65,7 +65,7 @@ func (c *Consumer) InView() bool {
 
 // MissedDeletes reports whether the resume that s describes may miss a delete.
 func (s *Spec) MissedDeletes(r storage.Reader) bool {
-	return s.FeedStart.Skipped.hasDeletes(r, Filters(&s.Config), s.View)
+	return s.Dropped || s.FeedStart.Skipped.hasDeletes(r, Filters(&s.Config), s.View)
 }
 
 // hasDeletes reports whether keys may have gone for good in the part of the gap that follows a view.
@@ -74,12 +74,19 @@ func (g Gap) hasDeletes(r storage.Reader, filters []string, view api.View) bool 
 	return g.From <= g.Through && describeGap(r, filters, g).Deletes
 }
 
-// breakSequence makes a client that has set api.MetadataView resume if the watcher has just skipped a delete. The reply
-// to its request then tells it so.
+// KeyDropped reports that a mirror has removed a watched key whose delete it may have missed; see changelog.KeyRemoval.
+// It returns whether a turn must tell the client.
+func (c *Consumer) KeyDropped() (wake bool) {
+	c.dropped = c.reportsDeletes
+	return c.dropped
+}
+
+// breakSequence makes a client that has set api.MetadataView resume if the watcher has just skipped a delete, or its
+// mirror has. The reply to its request then tells it so.
 func (c *Consumer) breakSequence(r storage.Reader) {
 	f := c.source.feed
-	if f.lost.hasDeletes(r, c.Filters(), c.view) {
+	if c.dropped || f.lost.hasDeletes(r, c.Filters(), c.view) {
 		c.acks.delivered.Consumer++
 	}
-	f.lost = Gap{}
+	f.lost, c.dropped = Gap{}, false
 }
