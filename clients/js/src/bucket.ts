@@ -1,6 +1,15 @@
 // The reads and atomic batches of one bucket; see "Transactions" in cleat's docs/protocol.md.
 import { headers, type Msg, type MsgHdrs, type NatsConnection } from "@nats-io/nats-core";
 import { LockError, Unavailable, unlessAborted } from "./errors.js";
+import { dropStaleSockets, leaveIfCutOff, requireMovable } from "./failover.js";
+
+/** BucketOptions says how a bucket is reached. */
+export interface BucketOptions {
+  /** The JetStream domain of the bucket. By default, it is that of the server. */
+  domain?: string;
+  /** Reconnects when the server is cut off from its cluster. That fails the connection's other pending requests. */
+  switchServers?: boolean;
+}
 
 /** ApiReply is what all replies of the JetStream API have in common. */
 export interface ApiReply {
@@ -52,8 +61,17 @@ export const retryPause = 200;
 
 export const temporary = ({ error }: ApiReply): boolean => error?.err_code === noLeader || error?.code === 408 || error?.code === 429;
 
-/** neverAccepted reports whether the client or its server has refused to pass a request on. A denied inbox does not prove that. */
-export const neverAccepted = (error: unknown): boolean => /permissions violation for publish|max_payload/i.test(String(error));
+/** notStored returns the reply to a batch that has not reached the bucket. */
+const notStored = (description: string, err_code = 0): Ack => ({ seq: 0, error: { code: 0, err_code, description } });
+
+/** undelivered returns a reply for a failed request if its error proves that no bucket has received it. */
+function undelivered(error: unknown): Ack | undefined {
+  // The connection may come from another copy of nats-core, whose errors are not instances of this copy's classes.
+  const failed = error as { message?: string; isNoResponders?(): boolean } | undefined;
+  if (failed?.isNoResponders?.()) return notStored("the bucket has not answered", noLeader);
+  // A denied inbox proves nothing.
+  return /permissions violation for publish|max_payload size exceeded/i.test(failed?.message ?? "") ? notStored(String(error)) : undefined;
+}
 
 /** actualRevision returns the revision that a failed condition found. NATS clients have only this text for it. */
 export function actualRevision({ error }: ApiReply): number | undefined {
@@ -71,11 +89,17 @@ export function encode(value: string | Uint8Array): Uint8Array {
 /** Bucket is a bucket in a JetStream domain, as reached through one connection. */
 export class Bucket {
   readonly api: string;
+  readonly switchServers: boolean;
   readonly #writePrefix: string;
+  #payloadMax: number;
 
-  constructor(readonly nc: NatsConnection, readonly name: string, domain: string | undefined) {
+  constructor(readonly nc: NatsConnection, readonly name: string, { domain, switchServers = false }: BucketOptions) {
     if (typeof name !== "string" || !/^[-\w]+$/.test(name)) throw new LockError("invalid", `invalid bucket ${JSON.stringify(name)}`);
     if (domain && !/^[^\s.*>]+$/.test(domain)) throw new LockError("invalid", `invalid domain ${JSON.stringify(domain)}`);
+    if (switchServers) requireMovable(nc);
+    void dropStaleSockets(nc);
+    this.switchServers = switchServers;
+    this.#payloadMax = nc.info?.max_payload ?? Infinity;
     this.api = domain ? `$JS.${domain}.API.` : "$JS.API.";
     this.#writePrefix = domain ? this.api : "";
   }
@@ -90,6 +114,14 @@ export class Bucket {
   refusal(error: unknown): string | undefined {
     if (this.nc.isClosed() || this.nc.isDraining()) return "the connection is closed";
     return /permissions violation|max_payload/i.test(String(error)) ? String(error) : undefined;
+  }
+
+  /** request sends a request that is safe to repeat. */
+  async request(subject: string, body: string, timeout: number, fields?: MsgHdrs): Promise<Msg> {
+    const reply = await this.nc.request(subject, body, { headers: fields, timeout });
+    this.#payloadMax = this.nc.info?.max_payload ?? this.#payloadMax; // A connection forgets it while it reconnects.
+    if (this.switchServers) await leaveIfCutOff(this.nc, reply);
+    return reply;
   }
 
   /** open makes sure that the bucket has transactions. Other servers may store the messages of a batch one by one. */
@@ -132,24 +164,38 @@ export class Bucket {
     return actualRevision(reply);
   }
 
-  /** commit sends an atomic batch once. Without a reply, or when the signal aborts, it throws the code "unknown". */
+  /** commit sends an atomic batch once. It throws only the code "unknown": without a reply, or when the signal aborts. */
   async commit(steps: Step[], timeout: number, signal: AbortSignal): Promise<Ack> {
-    signal.throwIfAborted();
     // A check is published to a key that the batch writes, because the user may only be allowed to read its own.
     const carrier = steps.find(({ operation }) => operation === "put" || operation === "delete")?.key;
     const batch = crypto.randomUUID();
     const messages = steps.map((step, i) => ({
       subject: this.#writePrefix + this.subject(step.operation === "check" ? carrier ?? step.key : step.key),
-      value: step.value ?? "",
+      value: step.value ?? new Uint8Array(),
       headers: this.#headers(step, batch, i + 1),
     }));
-    const last = messages.pop()!;
+    const last = messages.at(-1)!;
     last.headers.set("Nats-Batch-Commit", "1");
+    // Headers count toward the limit. They are ASCII, so each character is a byte.
+    if (messages.some((message) => message.value.length + String(message.headers).length > this.#payloadMax)) {
+      return notStored(`a value exceeds the server's max_payload of ${this.#payloadMax} bytes, which includes its headers`);
+    }
+    if (this.nc.isClosed() || this.nc.isDraining()) return notStored("the connection is closed");
+    const send = async (): Promise<Ack> => {
+      try {
+        for (const member of messages.slice(0, -1)) this.nc.publish(member.subject, member.value, { headers: member.headers });
+        return (await this.nc.request(last.subject, last.value, { headers: last.headers, timeout })).json<Ack>();
+      } catch (error) {
+        const reply = undelivered(error);
+        if (!reply) throw error;
+        return reply;
+      }
+    };
     try {
-      for (const member of messages) this.nc.publish(member.subject, member.value, { headers: member.headers });
-      return (await unlessAborted(this.nc.request(last.subject, last.value, { headers: last.headers, timeout }), signal)).json<Ack>();
-    } catch (error) {
-      throw new LockError("unknown", `the write of ${steps.at(-1)?.key} was not confirmed: ${String(error)}`, { cause: error });
+      return await unlessAborted(send(), signal);
+    } catch (cause) {
+      const lost = cause instanceof LockError && cause.lost;
+      throw new LockError("unknown", `the write of ${steps.at(-1)?.key} was not confirmed: ${String(cause)}`, { cause, lost });
     }
   }
 
@@ -170,7 +216,7 @@ export class Bucket {
   /** repeatable sends a request that changes nothing. */
   async #repeatable(subject: string, body = "", fields?: MsgHdrs): Promise<Msg> {
     try {
-      return await this.nc.request(subject, body, { headers: fields, timeout: requestTimeout });
+      return await this.request(subject, body, requestTimeout, fields);
     } catch (error) {
       const refusal = this.refusal(error);
       if (refusal) throw new LockError("refused", `cannot update ${this.name}: ${refusal}`, { cause: error });

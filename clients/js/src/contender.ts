@@ -27,6 +27,9 @@ const cannotKeepLock = 20082;
 const nanosPerMs = 1e6;
 const firstTimeout = 2000;
 
+/** A move can lead to the same server again, so a refused renewal does not wait for the next one. */
+const renewalAttempts = 3;
+
 export const now = (): number => performance.now();
 const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, retryPause));
 
@@ -86,8 +89,11 @@ export class Contender {
 
   /** renew returns the contender's status, or undefined if that is not known. */
   async renew(): Promise<Reply | undefined> {
-    const reply = await this.#ask(`CLEAT.LOCK.RENEW.${this.bucket.name}`, { locks: [{ key: this.key, id: this.#id }] }, this.ttl);
-    return reply?.error?.code === 404 ? { state: "lost" } : reply?.locks?.[0];
+    for (let attempts = 1; ; attempts++) {
+      const reply = await this.#ask(`CLEAT.LOCK.RENEW.${this.bucket.name}`, { locks: [{ key: this.key, id: this.#id }] }, this.ttl);
+      if (reply && temporary(reply) && this.bucket.switchServers && attempts < renewalAttempts) continue;
+      return reply?.error?.code === 404 ? { state: "lost" } : reply?.locks?.[0];
+    }
   }
 
   /** release retries until the lease has expired anyway, and reports whether the server has confirmed. */
@@ -109,7 +115,7 @@ export class Contender {
   /** ask returns undefined if there was no reply, and throws if there never will be one. */
   async #ask(subject: string, request: object, timeout: number): Promise<Reply | undefined> {
     try {
-      return (await this.bucket.nc.request(this.bucket.api + subject, JSON.stringify(request), { timeout })).json<Reply>();
+      return (await this.bucket.request(this.bucket.api + subject, JSON.stringify(request), timeout)).json<Reply>();
     } catch (error) {
       const refusal = this.bucket.refusal(error);
       if (refusal) throw this.#failure("refused", refusal);

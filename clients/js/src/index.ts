@@ -1,16 +1,18 @@
 // Distributed locks with fencing tokens, and transactions, on a cleat server.
 import type { NatsConnection } from "@nats-io/nats-core";
-import { type Ack, actualRevision, Bucket, encode, incompleteBatch, type Step, wrongRevision } from "./bucket.js";
+import { type Ack, actualRevision, Bucket, type BucketOptions, encode, incompleteBatch, type Step, wrongRevision } from "./bucket.js";
 import { Contender, type Grant, now } from "./contender.js";
-import { LockError, unlessAborted } from "./errors.js";
+import { LockError, unlessAborted, withAnySignal } from "./errors.js";
+import { Outcome } from "./outcome.js";
 import { guardedAttempts, Update, type UpdateOptions, type Work } from "./transaction.js";
 
+export type { BucketOptions } from "./bucket.js";
 export { LockError, type LockErrorCode } from "./errors.js";
 export type { Entry, Transaction, UpdateOptions } from "./transaction.js";
 export type { Lock };
 
 /** LockOptions describes an acquisition. Durations are in milliseconds. */
-export interface LockOptions {
+export interface LockOptions extends BucketOptions {
   /** Others take over this long after the last renewal. It must be whole seconds, and is 10,000 by default. */
   ttl?: number;
   /** How long to wait. By default, lock waits forever, and tryLock one TTL for the server's answer. */
@@ -19,8 +21,6 @@ export interface LockOptions {
   signal?: AbortSignal;
   /** Names the holder in the key and in listings. */
   value?: string;
-  /** The JetStream domain of the bucket. By default, it is that of the server. */
-  domain?: string;
 }
 
 const timerMax = 2 ** 31 - 1; // A longer timer would fire at once.
@@ -40,6 +40,7 @@ class Lock {
   readonly #contender: Contender;
   readonly #lease: string;
   readonly #ended = new AbortController();
+  readonly #outcome = new Outcome();
   readonly #renewals: ReturnType<typeof setInterval>;
   readonly #revisions = new Map<string, number>(); // of recent puts, which saves the next put of a key one request
   readonly #turns = new Map<string, Promise<unknown>>(); // the last pending put of each key, to keep them in order
@@ -54,6 +55,21 @@ class Lock {
     this.#extend(grant.sent);
     // Renewals overlap, so that a slow or lost reply does not delay the next one.
     this.#renewals = setInterval(() => void this.#renew(), Math.min(contender.ttl / 10, 5000));
+  }
+
+  /** run implements withLock. It is static because the class is exported only as a type, which hides it. */
+  static async run<T>(held: Lock, work: (lock: Lock) => T | Promise<T>): Promise<T> {
+    try {
+      const result = await work(held);
+      held.signal.throwIfAborted();
+      return result;
+    } catch (error) {
+      const ended = held.signal.reason as LockError | undefined;
+      // The error of work that has released the lock itself is not caused by a loss.
+      throw held.#outcome.failure(error, ended && !releases.has(ended) ? ended : undefined);
+    } finally {
+      await held.release();
+    }
   }
 
   /** signal aborts when the lock is lost or released, before it can expire. Stop the work then. */
@@ -82,8 +98,7 @@ class Lock {
 
   /** update is like the function update, but commits only if the lock still has this token. Otherwise it throws the loss. */
   update<T>(work: Work<T>, options: UpdateOptions = {}): Promise<T> {
-    const signal = options.signal ? AbortSignal.any([options.signal, this.signal]) : this.signal;
-    return new Update(this.#contender.bucket, {
+    const attempts = new Update(this.#contender.bucket, {
       key: this.#contender.key,
       requireHeld: (revision = 0) => {
         // A lower revision may be a stale read. If not, the next renewal finds out.
@@ -91,7 +106,8 @@ class Lock {
         this.signal.throwIfAborted();
       },
       commit: (steps, timeout, stop) => this.#commit(steps, timeout, stop),
-    }).run(work, { ...options, signal });
+    });
+    return withAnySignal([options.signal, this.signal], (signal) => attempts.run(work, { ...options, signal }));
   }
 
   /**
@@ -141,13 +157,12 @@ class Lock {
     this.signal.throwIfAborted();
     signal.throwIfAborted();
     const { bucket, key } = this.#contender;
-    try {
-      return await bucket.commit([{ operation: "fence", key, revision: this.token }, ...steps], timeout, signal);
-    } catch (error) {
+    const commit = bucket.commit([{ operation: "fence", key, revision: this.token }, ...steps], timeout, signal).catch((error: unknown) => {
       // The batch may still arrive. Only the end of this token keeps such a write from undoing a later one.
       if (steps.some(({ revision }) => revision === undefined)) this.#end("a write with an unknown outcome could undo later writes");
       throw error;
-    }
+    });
+    return this.#outcome.track(commit, this.signal);
   }
 
   async #renew(): Promise<void> {
@@ -183,25 +198,13 @@ class Lock {
 
 /**
  * withLock runs work under a lock, and releases it afterwards. If the lock was lost before the work ended, it throws the
- * loss, whose cause is any other error of the work.
+ * loss, whose cause is any other error of the work. If a write is unconfirmed, a LockError has `unknown` set as well. No
+ * error undoes the work's earlier writes.
  */
 export async function withLock<T>(
   nc: NatsConnection, bucket: string, key: string, work: (lock: Lock) => T | Promise<T>, options: LockOptions = {},
 ): Promise<T> {
-  const held = await lock(nc, bucket, key, options);
-  try {
-    const result = await work(held);
-    held.signal.throwIfAborted();
-    return result;
-  } catch (error) {
-    const loss = held.signal.reason as LockError | undefined;
-    // The error of work that has released the lock itself is not caused by a loss.
-    if (!loss || releases.has(loss)) throw error;
-    if (!causedBy(error, loss)) loss.cause = error;
-    throw loss;
-  } finally {
-    await held.release();
-  }
+  return Lock.run(await lock(nc, bucket, key, options), work);
 }
 
 /** lock waits for a lock, in order of arrival. The caller must release it. */
@@ -220,9 +223,9 @@ export function tryLock(nc: NatsConnection, bucket: string, key: string, options
  * any other error, nothing was written.
  */
 export async function update<T>(
-  nc: NatsConnection, bucket: string, work: Work<T>, options: UpdateOptions & Pick<LockOptions, "domain"> = {},
+  nc: NatsConnection, bucket: string, work: Work<T>, options: UpdateOptions & BucketOptions = {},
 ): Promise<T> {
-  return new Update(new Bucket(nc, bucket, options.domain)).run(work, options);
+  return new Update(new Bucket(nc, bucket, options)).run(work, options);
 }
 
 async function acquire(nc: NatsConnection, bucket: string, key: string, options: LockOptions, once: boolean): Promise<Lock | null> {
@@ -233,24 +236,18 @@ async function acquire(nc: NatsConnection, bucket: string, key: string, options:
   if (!(timeout > 0 && (timeout <= timerMax || timeout === Infinity))) {
     throw new LockError("invalid", `invalid timeout ${timeout}: use milliseconds, above 0 and up to 24 days, or call tryLock`);
   }
-  const contender = new Contender(new Bucket(nc, bucket, options.domain), key, ttl);
+  const contender = new Contender(new Bucket(nc, bucket, options), key, ttl);
   const deadline = new AbortController();
   const giveUp = () => deadline.abort(new LockError("timeout", `cannot lock ${contender.name} within ${timeout} ms: ${contender.obstacle}`));
   const timer = timeout === Infinity ? undefined : setTimeout(giveUp, timeout);
-  const stop = signal ? AbortSignal.any([signal, deadline.signal]) : deadline.signal;
   let grant: Grant | null = null;
   try {
-    grant = await unlessAborted(contender.acquire(value, once, stop), stop);
+    grant = await withAnySignal([signal, deadline.signal], (stop) => unlessAborted(contender.acquire(value, once, stop), stop));
     return grant && new Lock(contender, grant);
   } finally {
     clearTimeout(timer);
     if (!grant) await releaseWithin(contender, 500);
   }
-}
-
-/** causedBy reports whether an error is the loss, or wraps it as an AbortError does. */
-function causedBy(error: unknown, loss: LockError): boolean {
-  return error === loss || (error instanceof Error && error.cause === loss);
 }
 
 /** releaseWithin stops waiting after a time, but leaves the release running. */

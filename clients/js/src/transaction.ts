@@ -1,7 +1,6 @@
 // Optimistic transactions: read, compute, and commit only if nothing that was read has changed.
-import { errors } from "@nats-io/nats-core";
 import {
-  type Ack, type Bucket, encode, incompleteBatch, neverAccepted, type Reading, retryPause, type Step, type Stored, temporary, wrongRevision,
+  type Ack, type Bucket, encode, incompleteBatch, type Reading, retryPause, type Step, type Stored, temporary, wrongRevision,
 } from "./bucket.js";
 import { LockError, Unavailable, unlessAborted } from "./errors.js";
 
@@ -203,9 +202,8 @@ export class Update {
 
   async #commit(run: Run): Promise<void> {
     const steps = await run.steps(this.fence !== undefined && this.#conflicts < guardedAttempts);
-    const reply = await (this.fence ?? this.bucket).commit(steps, commitTimeout, run.signal).catch((error: unknown) => {
-      throw this.#definite(error) ?? error;
-    });
+    run.signal.throwIfAborted();
+    const reply = await (this.fence ?? this.bucket).commit(steps, commitTimeout, run.signal);
     const { error } = reply;
     if (!error) return;
     let cause = error.description;
@@ -220,14 +218,5 @@ export class Update {
     }
     if (temporary(reply)) throw new Unavailable(cause);
     throw new LockError("refused", `cannot update ${this.bucket.name}: ${cause}`);
-  }
-
-  /** definite returns a better error for an unconfirmed commit that cannot have reached the bucket. */
-  #definite(error: unknown): Error | undefined {
-    if (!(error instanceof LockError) || error.code !== "unknown") return undefined;
-    const { cause } = error;
-    if (cause instanceof errors.RequestError && cause.isNoResponders()) return new Unavailable("the bucket has not answered");
-    if (neverAccepted(cause)) return new LockError("refused", `cannot update ${this.bucket.name}: ${String(cause)}`, { cause });
-    return undefined;
   }
 }

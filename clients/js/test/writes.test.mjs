@@ -3,65 +3,10 @@ import assert from "node:assert/strict";
 import { after, describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { lock, tryLock, update, withLock } from "@cleatkv/lock";
-import { connect, headers } from "@nats-io/transport-node";
-
-const connections = [];
-async function login(user, servers = process.env.NATS_URL) {
-  const connection = await connect({ servers, user, pass: "pw" });
-  connections.push(connection);
-  return connection;
-}
-const nc = await login("app");
-const long = { ttl: 3_600_000 };
-const patient = { timeout: 10_000 };
-
-const get = async (key) => (await nc.request(`$JS.API.DIRECT.GET.KV_js.$KV.js.${key}`, "", patient)).string();
-const put = (key, value) => nc.request(`$KV.js.${key}`, value, patient);
-const putting = (value, ...keys) => (tx) => keys.forEach((key) => tx.put(key, value));
-
-function remove(key) {
-  const operation = headers();
-  operation.set("KV-Operation", "DEL");
-  return nc.request(`$KV.js.${key}`, "", { ...patient, headers: operation });
-}
-
-async function increment(tx, key, by = 1) {
-  const count = Number((await tx.get(key))?.string() ?? 0) + by;
-  tx.put(key, `${count}`);
-  return count;
-}
-
-async function create(bucket, config) {
-  const body = JSON.stringify({ name: `KV_${bucket}`, subjects: [`$KV.${bucket}.>`], max_msgs_per_subject: 1, ...config });
-  const reply = await (await login("admin")).request(`$JS.API.STREAM.CREATE.KV_${bucket}`, body, patient);
-  assert.equal(reply.json().error, undefined);
-}
-
-/** hanging returns a connection whose batches are not delivered until resume, as on a hung server, if hangs selects them. */
-function hanging(real, hangs) {
-  const members = [];
-  const delayed = [];
-  return {
-    isClosed: () => real.isClosed(),
-    isDraining: () => real.isDraining(),
-    publish: (...member) => members.push(member),
-    async request(subject, body, options) {
-      if (!options.headers?.has("Nats-Batch-Commit")) return real.request(subject, body, options);
-      const batch = members.splice(0);
-      const deliver = () => {
-        for (const member of batch) real.publish(...member);
-        return real.request(subject, body, options);
-      };
-      if (!await hangs(options.headers)) return deliver();
-      delayed.push(deliver);
-      throw new Error("timeout");
-    },
-    resume: () => Promise.all(delayed.splice(0).map(async (deliver) => (await deliver()).json())),
-  };
-}
+import { closeAll, create, get, hanging, increment, login, long, nc, patient, put, putting, remove } from "./support.mjs";
 
 describe("writes", { concurrency: true, timeout: 60_000 }, () => {
-  after(() => Promise.all(connections.map((connection) => connection.close())));
+  after(closeAll);
 
   it("that arrive late do not undo later ones", async () => {
     let hung = false;
@@ -96,7 +41,7 @@ describe("writes", { concurrency: true, timeout: 60_000 }, () => {
         assert.equal(await get("busy"), "mine");
         hung = true;
         await write(held);
-      }, long), (error) => /could undo/.test(error.message) && error.code === "lost" && error.cause.code === "unknown");
+      }, long), (error) => /could undo/.test(error.message) && error.code === "unknown" && error.lost);
     }
   });
 

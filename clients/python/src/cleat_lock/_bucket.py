@@ -8,9 +8,11 @@ import uuid
 from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
-from nats.errors import MaxPayloadError
+from nats.errors import ConnectionDrainingError, MaxPayloadError, NoRespondersError, OutboundBufferLimitError
 
 from ._errors import LockError, LockUnsupported, OutcomeUnknown
+from ._failover import drop_abandoned_socket, leave_if_cut_off, require_movable
+from ._outcome import Outcome, enclosing_outcomes
 
 NO_LEADER = 10008
 NO_MESSAGE = 10037
@@ -58,6 +60,18 @@ class Step(NamedTuple):
     value: bytes = b""
 
 
+class Message(NamedTuple):
+    subject: str
+    value: bytes
+    headers: dict[str, str]
+
+    @property
+    def size(self) -> int:
+        """The bytes that count toward max_payload. Headers are ASCII."""
+        lines = ["NATS/1.0", *(f"{name}: {text}" for name, text in self.headers.items()), ""]
+        return len(self.value) + sum(len(line) + 2 for line in lines)
+
+
 class Reading(NamedTuple):
     """How a bucket is read."""
 
@@ -69,10 +83,6 @@ async def message_of(request: Coroutine[Any, Any, Any]) -> Any:
     """Await a request in its own task, because on Python 3.11 it drops a cancellation that arrives with its reply."""
     (message,) = await asyncio.gather(request)
     return message
-
-
-async def reply_to(request: Coroutine[Any, Any, Any]) -> Reply:
-    return dict(json.loads((await message_of(request)).data))
 
 
 def error_code(reply: Reply) -> int:
@@ -96,12 +106,14 @@ def encode(value: bytes | str) -> bytes:
 class Bucket:
     """A bucket in a JetStream domain, as reached through one connection."""
 
-    def __init__(self, nc: Connection, name: str, domain: str | None) -> None:
+    def __init__(self, nc: Connection, name: str, domain: str | None, switch_servers: bool) -> None:
         if not re.fullmatch(r"[-\w]+", name, re.ASCII):
             raise ValueError(f"invalid bucket {name!r}")
         if domain and not re.fullmatch(r"[^\s.*>]+", domain):
             raise ValueError(f"invalid domain {domain!r}")
-        self.nc, self.name = nc, name
+        if switch_servers:
+            require_movable(nc)
+        self.nc, self.name, self.switch_servers = nc, name, switch_servers
         self.api = f"$JS.{domain}.API." if domain else "$JS.API."
         self._write_prefix = self.api if domain else ""
 
@@ -124,6 +136,14 @@ class Bucket:
         if latest is not earlier and any(f'publish to "{name.lower()}"' in str(latest).lower() for name in names):
             return str(latest)
         return None
+
+    async def request(self, subject: str, body: bytes, timeout: float, **options: Any) -> Any:
+        """Send a request that is safe to repeat."""
+        drop_abandoned_socket(self.nc)
+        reply = await message_of(self.nc.request(subject, body, timeout=timeout, **options))
+        if self.switch_servers:
+            await leave_if_cut_off(self.nc, reply)
+        return reply
 
     async def open(self) -> Reading:
         """Make sure that the bucket has transactions. Other servers may store the messages of a batch one by one."""
@@ -165,8 +185,27 @@ class Bucket:
             raise Unavailable(reply["error"]["description"])
         return actual_revision(reply)
 
-    async def commit(self, steps: Sequence[Step], timeout: float) -> Reply:
-        """Send an atomic batch once. A reply with an error means that it was not stored, and never will be."""
+    async def commit(self, steps: Sequence[Step], timeout: float, fenced: Outcome | None = None) -> Reply:
+        """Send an atomic batch once. A reply with an error means that it was not stored, and never will be.
+
+        After an exception, the batch remains unconfirmed in the enclosing blocks, and in that of the fence.
+        """
+        messages = self._messages(steps)
+        # nats-py checks only the value, and closes the connection for good when the server refuses a message.
+        limit = getattr(self.nc, "max_payload", None)
+        if limit and any(message.size > limit for message in messages):
+            return _not_stored(f"a value exceeds the server's max_payload of {limit} bytes, which includes its headers")
+        if self.nc.is_closed:
+            return _not_stored("the connection is closed")
+        outcomes = enclosing_outcomes() | ({fenced} if fenced else set())
+        for outcome in outcomes:
+            outcome.unconfirmed += 1
+        reply = await self._send(messages, timeout, steps[-1].key)
+        for outcome in outcomes:
+            outcome.unconfirmed -= 1
+        return reply
+
+    def _messages(self, steps: Sequence[Step]) -> list[Message]:
         # A check is published to a key that the batch writes, because the user may only be allowed to read its own.
         carrier = next((step.key for step in steps if step.operation in ("put", "delete")), None)
         batch, messages = uuid.uuid4().hex, []
@@ -181,31 +220,37 @@ class Bucket:
                 headers["Nats-Expected-Last-Subject-Sequence-Subject"] = self.subject(step.key)
             if step.operation == "check" and carrier:
                 key = carrier
-            messages.append((self._write_prefix + self.subject(key), step.value, headers))
-        subject, value, headers = messages.pop()
+            messages.append(Message(self._write_prefix + self.subject(key), step.value, headers))
+        messages[-1].headers["Nats-Batch-Commit"] = "1"
+        return messages
+
+    async def _send(self, messages: list[Message], timeout: float, key: str) -> Reply:
+        *members, last = messages
 
         # One task sends all messages, because the server limits the batches that are open at the same time.
         async def send() -> object:
-            for member_subject, member_value, member_headers in messages:
-                await self.nc.publish(member_subject, member_value, headers=member_headers)
-            return await self.nc.request(subject, value, timeout=timeout, headers=headers | {"Nats-Batch-Commit": "1"})
+            for member in members:
+                await self.nc.publish(member.subject, member.value, headers=member.headers)
+            return await self.nc.request(last.subject, last.value, timeout=timeout, headers=last.headers)
 
         earlier = self.nc.last_error
         try:
-            return await reply_to(send())
-        except MaxPayloadError:
-            return {"error": {"description": "a value exceeds the server's max_payload"}}
+            return dict(json.loads((await message_of(send())).data))
+        except (MaxPayloadError, ConnectionDrainingError) as error:
+            return _not_stored(str(error))
+        except (NoRespondersError, OutboundBufferLimitError) as error:
+            return _not_stored(f"the bucket has not answered ({error})", NO_LEADER)
         except Exception as error:
             # A connection can close after the commit was sent, but a denied commit has not reached the bucket.
-            if not self.nc.is_closed and (denial := self.refusal(subject, earlier)):
-                return {"error": {"description": denial}}
-            raise OutcomeUnknown(f"the write of {steps[-1].key} was not confirmed: {error!r}") from error
+            if not self.nc.is_closed and (denial := self.refusal(last.subject, earlier)):
+                return _not_stored(denial)
+            raise OutcomeUnknown(f"the write of {key} was not confirmed: {error!r}") from error
 
     async def _repeatable(self, subject: str, body: bytes = b"", headers: dict[str, str] | None = None) -> Any:
         """Send a request that changes nothing."""
         earlier = self.nc.last_error
         try:
-            return await message_of(self.nc.request(subject, body, timeout=REQUEST_TIMEOUT, headers=headers))
+            return await self.request(subject, body, REQUEST_TIMEOUT, headers=headers)
         except Exception as error:
             if refusal := self.refusal(subject, earlier):
                 raise LockError(f"cannot update {self.name}: {refusal}") from error
@@ -218,6 +263,11 @@ class Bucket:
             cause = "the bucket does not exist" if error_code(reply) == NO_BUCKET else reply["error"]["description"]
             raise LockError(f"cannot update {self.name}: {cause}")
         return reply
+
+
+def _not_stored(description: str, code: int = 0) -> Reply:
+    """Return the reply to a batch that has not reached the bucket."""
+    return {"error": {"description": description, "err_code": code}}
 
 
 def _entry(revision: int, headers: Mapping[str, str], value: bytes) -> Entry:

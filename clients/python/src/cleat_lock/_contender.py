@@ -8,7 +8,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, NamedTuple
 
-from ._bucket import NO_BUCKET, RETRY_PAUSE, Bucket, Reply, error_code, reply_to, temporary
+from ._bucket import NO_BUCKET, RETRY_PAUSE, Bucket, Reply, error_code, temporary
 from ._errors import KeyOccupied, LockBusy, LockError, LockTimeout, LockUnsupported
 
 UNKNOWN_FIELD = 10025
@@ -16,6 +16,9 @@ CANNOT_KEEP_LOCK = 20082
 
 NANOSECONDS = 10**9
 FIRST_TIMEOUT = 2.0
+
+# A move can lead to the same server again, so a refused renewal does not wait for the next one.
+RENEWAL_ATTEMPTS = 3
 
 # The event loop keeps only weak references to tasks.
 _background: set[asyncio.Task[None]] = set()
@@ -88,7 +91,10 @@ class Contender:
     async def renew(self) -> Reply:
         """Return the contender's status, which is empty if it is not known."""
         request = {"locks": [{"key": self.key, "id": self._id}]}
-        reply = await self._ask(f"CLEAT.LOCK.RENEW.{self.bucket.name}", request, self.ttl)
+        for _ in range(RENEWAL_ATTEMPTS if self.bucket.switch_servers else 1):
+            reply = await self._ask(f"CLEAT.LOCK.RENEW.{self.bucket.name}", request, self.ttl)
+            if not temporary(reply):
+                break
         return {"state": "lost"} if error_code(reply) == NO_BUCKET else reply.get("locks", [{}])[0]
 
     async def release(self) -> None:
@@ -115,7 +121,7 @@ class Contender:
         nc, subject = self.bucket.nc, self.bucket.api + subject
         earlier = nc.last_error
         try:
-            return await reply_to(nc.request(subject, json.dumps(request).encode(), timeout=timeout))
+            return dict(json.loads((await self.bucket.request(subject, json.dumps(request).encode(), timeout)).data))
         except Exception as error:
             if refusal := self.bucket.refusal(subject, earlier):
                 raise self._failure(LockError, refusal) from error

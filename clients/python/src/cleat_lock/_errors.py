@@ -14,7 +14,7 @@ class LockTimeout(LockError, TimeoutError):
 
 
 class LockLost(LockError):
-    """The lock is no longer held."""
+    """The lock is no longer held. Earlier writes of its block may have been stored."""
 
 
 class LockUnsupported(LockError):

@@ -8,6 +8,7 @@ from time import monotonic
 from ._bucket import Reply, Step
 from ._contender import Contender, Grant, spawn
 from ._errors import LockError, LockLost
+from ._outcome import Outcome
 
 # A holder gives up after this part of the TTL, which leaves the rest for its work to stop.
 VALID_PART = 0.75
@@ -28,6 +29,7 @@ class Hold:
         assert task is not None
         self.key, self.token = contender.key, grant.token
         self._contender, self._lease, self._task = contender, grant.lease, task
+        self.outcome = Outcome()
         self._confirmed = grant.sent  # when the last confirmed request was sent
         self._ended: str | None = None  # the cause
         self._earlier_cancellations = task.cancelling()
@@ -63,8 +65,9 @@ class Hold:
     async def commit(self, steps: list[Step], timeout: float) -> Reply:
         """Send a batch that is stored only if the lock still has this token."""
         self.require_held()
+        fenced = [Step("fence", self.key, self.token), *steps]
         try:
-            return await self._contender.bucket.commit([Step("fence", self.key, self.token), *steps], timeout)
+            return await self._contender.bucket.commit(fenced, timeout, self.outcome)
         except BaseException:
             # The batch may still arrive. Only the end of this token keeps such a write from undoing a later one.
             if any(step.revision is None for step in steps):

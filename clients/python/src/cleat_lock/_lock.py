@@ -95,14 +95,18 @@ def lock(
     timeout: float | None = None,
     value: str = "",
     domain: str | None = None,
+    switch_servers: bool = False,
 ) -> AbstractAsyncContextManager[Lock]:
     """Wait for a lock, in order of arrival, and hold it during an `async with` block.
 
     A loss cancels the block before the lock can expire, and raises LockLost. Others take over `ttl` seconds after the
     last renewal. After `timeout` seconds, the wait raises LockTimeout. `value` names the holder in listings. `domain`
-    is the JetStream domain of the bucket.
+    is the JetStream domain of the bucket. `switch_servers` reconnects when the server is cut off from its cluster,
+    which fails the connection's other pending requests.
+
+    No exception undoes the block's earlier writes. If one of them is unconfirmed, LockLost is an OutcomeUnknown too.
     """
-    return _locked(Contender(Bucket(nc, bucket, domain), key, ttl), timeout, value, once=False)
+    return _locked(Contender(Bucket(nc, bucket, domain, switch_servers), key, ttl), timeout, value, once=False)
 
 
 def try_lock(
@@ -114,9 +118,10 @@ def try_lock(
     timeout: float | None = None,
     value: str = "",
     domain: str | None = None,
+    switch_servers: bool = False,
 ) -> AbstractAsyncContextManager[Lock]:
     """Like lock, but raise LockBusy if the lock is taken. By default, wait one TTL for the server's answer."""
-    contender = Contender(Bucket(nc, bucket, domain), key, ttl)
+    contender = Contender(Bucket(nc, bucket, domain, switch_servers), key, ttl)
     return _locked(contender, ttl if timeout is None else timeout, value, once=True)
 
 
@@ -131,8 +136,9 @@ async def _locked(contender: Contender, timeout: float | None, value: str, once:
     held, interrupted = None, False
     try:
         held = Lock(contender, await _acquire(contender, timeout, value, once))
-        async with held._hold.block():
-            yield held
+        with held._hold.outcome.block():
+            async with held._hold.block():
+                yield held
     except BaseException as error:
         interrupted = isinstance(error, LockLost | TimeoutError) or not isinstance(error, Exception)
         raise

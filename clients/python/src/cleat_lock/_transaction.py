@@ -7,8 +7,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from time import monotonic
 from typing import Protocol, TypeVar
 
-from nats.errors import NoRespondersError
-
 from ._bucket import (
     INCOMPLETE_BATCH,
     RETRY_PAUSE,
@@ -24,7 +22,7 @@ from ._bucket import (
     error_code,
     temporary,
 )
-from ._errors import LockError, LockTimeout, OutcomeUnknown
+from ._errors import LockError, LockTimeout
 
 T = TypeVar("T")
 
@@ -191,12 +189,7 @@ class Update:
 
     async def _commit(self, tx: Transaction) -> None:
         steps = await tx._steps(guarded=self._fence is not None and self._conflicts < GUARDED_ATTEMPTS)
-        try:
-            reply = await (self._fence or self._bucket).commit(steps, COMMIT_TIMEOUT)
-        except OutcomeUnknown as error:
-            if isinstance(error.__cause__, NoRespondersError):  # No bucket has received the commit.
-                raise Unavailable("the bucket has not answered") from error
-            raise
+        reply = await (self._fence or self._bucket).commit(steps, COMMIT_TIMEOUT)
         if "error" not in reply:
             return
         cause = reply["error"]["description"]
@@ -221,6 +214,7 @@ async def update(
     *,
     timeout: float | None = None,
     domain: str | None = None,
+    switch_servers: bool = False,
 ) -> T:
     """Run `work`, commit its writes atomically if no key that it has read has changed, and return its result.
 
@@ -228,4 +222,4 @@ async def update(
     `timeout` seconds. An unconfirmed commit is never repeated, and raises OutcomeUnknown. After that or a cancellation,
     the writes may be stored; after any other exception, they are not.
     """
-    return await Update(Bucket(nc, bucket, domain), None, timeout).run(work)
+    return await Update(Bucket(nc, bucket, domain, switch_servers), None, timeout).run(work)

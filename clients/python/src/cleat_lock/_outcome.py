@@ -1,0 +1,64 @@
+"""What the exception of a block says about the block's writes."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+from ._errors import LockError, LockLost, LockTimeout, OutcomeUnknown
+
+
+class LockLostOutcomeUnknown(LockLost, OutcomeUnknown):
+    """The lock is no longer held, and a write of its block may have been stored."""
+
+
+class LockTimeoutOutcomeUnknown(LockTimeout, OutcomeUnknown):
+    """A call has run out of time, and another write of the block may have been stored."""
+
+
+class TimeoutOutcomeUnknown(OutcomeUnknown, TimeoutError):
+    """A timeout has ended the block, and a write of the block may have been stored."""
+
+
+# Each replacement is caught by the handlers of the exception that it replaces. Other types belong to the program.
+_ALSO_UNKNOWN: dict[type[BaseException], type[OutcomeUnknown]] = {
+    LockError: OutcomeUnknown,
+    LockLost: LockLostOutcomeUnknown,
+    LockTimeout: LockTimeoutOutcomeUnknown,
+    TimeoutError: TimeoutOutcomeUnknown,
+}
+
+_enclosing: ContextVar[tuple["Outcome", ...]] = ContextVar("cleat_lock_blocks", default=())
+
+
+def enclosing_outcomes() -> set["Outcome"]:
+    """Return those of all blocks around the caller. Each can cancel a commit, whichever lock has fenced it, if any."""
+    return set(_enclosing.get())
+
+
+class Outcome:
+    """Remembers the unconfirmed writes of one block, so that neither a loss nor a later failure hides them."""
+
+    def __init__(self) -> None:
+        self.unconfirmed = 0  # commits that are in flight, or have ended without a reply
+        self._open = True
+
+    @contextmanager
+    def block(self) -> Iterator[None]:
+        """If a write is unconfirmed, make the exception that leaves the block say so."""
+        # The variable is never reset, because frameworks enter and leave a block in different contexts.
+        _enclosing.set((*(outer for outer in _enclosing.get() if outer._open), self))
+        try:
+            yield
+        except BaseException as error:
+            if isinstance(error, OutcomeUnknown):
+                raise
+            # A loss may have replaced the exception of a write that was started outside the block.
+            if not self.unconfirmed and not isinstance(error.__cause__, OutcomeUnknown):
+                raise
+            warning = "a write of the block was not confirmed, and may be stored"
+            if kind := _ALSO_UNKNOWN.get(type(error)):
+                raise kind(f"{str(error) or 'timed out'}; {warning}") from error
+            error.add_note(f"cleat_lock: {warning}")
+            raise
+        finally:
+            self._open = False
