@@ -14,15 +14,19 @@ import (
 	"github.com/cleatkv/cleat/test/wait"
 )
 
-// tellerCommands returns the commands of the tellers that use the packages in clients/, by language.
-func tellerCommands(t *testing.T) map[string][]string {
+func requirePackages(t *testing.T) {
 	if _, err := os.Stat("../../clients/js/dist/index.js"); err != nil {
 		t.Skip("the JavaScript package is not built: install Node.js, and run make deps")
 	}
+}
+
+// tellerCommands returns the commands of the tellers that use the packages in clients/, by language.
+func tellerCommands(t *testing.T) map[string][]string {
+	requirePackages(t)
 	return map[string][]string{"js": {"node", "testdata/teller.mjs"}, "python": {process.Python(t), "-B", "testdata/teller.py"}}
 }
 
-// transferWith is transfer by a program, which also takes locks and reads the total itself.
+// transferWith is transfer by a program, which also reads the total itself.
 func (c *teller) transferWith(ctx context.Context, t *testing.T, command []string) {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)

@@ -23,6 +23,11 @@ const never = () => new Promise(() => {});
 const ignore = () => {};
 const aborted = (held) => sleep(60_000, null, { signal: held.signal });
 
+async function conflicting(tx) {
+  await increment(tx, "collected");
+  await remove("collected");
+}
+
 /** codes returns the codes of an error and its causes. It would not end if they formed a cycle. */
 const codes = (error) => error ? [error.code, ...codes(error.cause)] : [];
 
@@ -49,7 +54,7 @@ describe("outcomes", { concurrency: true, timeout: 60_000 }, () => {
     ["nested", "unknown", (held, pay, connection) =>
       withLock(connection, "js", "lock.inner", (inner) => inner.update(pay, { signal: held.signal }))],
     ["wrapped", "unknown", (held, pay) => held.update(pay).catch((cause) => Promise.reject(new Error("payment failed", { cause })))],
-    ["any", "unknown", (held, pay) => Promise.any([held.update(pay)])],
+    ["any", "unknown", (held, pay) => Promise.any([held.update(pay), aborted(held)])],
     ["raced", "unknown", (held, pay) => Promise.all([held.update(pay), aborted(held)])],
     ["raced-by-a-read", "unknown", (held, pay) => Promise.all([held.update(pay), held.update(() => once(held.signal, "abort"))])],
     ["not-awaited", "unknown", (held, pay) => once(held.signal, "abort", void held.update(pay).catch(ignore))],
@@ -119,10 +124,6 @@ describe("outcomes", { concurrency: true, timeout: 60_000 }, () => {
     try {
       await withLock(nc, "js", "lock.collected", async (held) => {
         await assert.rejects(lock(nc, "js", "lock.collected", { signal: AbortSignal.timeout(500), ...patient }), { name: "TimeoutError" });
-        const conflicting = async (tx) => {
-          await increment(tx, "collected");
-          await remove("collected");
-        };
         await assert.rejects(held.update(conflicting, { signal: AbortSignal.timeout(500), ...patient }),
           (error) => (error.cause ?? error).name === "TimeoutError");
       }, long);

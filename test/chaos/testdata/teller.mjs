@@ -12,27 +12,52 @@ const accounts = Array.from({ length: 10 }, (_, i) => `account.${i}`);
 const below = (n) => Math.floor(Math.random() * n);
 const number = (entry) => Number(entry?.string() ?? 0);
 
-async function transfer(tx) {
+let transfers = 0;
+
+/** newTransfer returns a transaction with an id key. Unless it is `repeatable`, finding that key means that an error has lied. */
+function newTransfer(repeatable) {
+  const id = `paid.${counter}.${transfers++}`;
   const amount = 1 + below(99);
-  for (const [key, change] of [[accounts[below(10)], -amount], [accounts[below(10)], amount], [counter, 1]]) {
-    tx.put(key, `${number(await tx.get(key)) + change}`);
+  return async (tx) => {
+    if (await tx.get(id)) {
+      if (repeatable) return;
+      throw new Error(`${id} was stored despite a definite failure`);
+    }
+    tx.put(id, "");
+    for (const [key, change] of [[accounts[below(10)], -amount], [accounts[below(10)], amount], [counter, 1]]) {
+      tx.put(key, `${number(await tx.get(key)) + change}`);
+    }
+  };
+}
+
+/** settle retries a transfer as the README allows, and returns its outcome. It sees only the errors that leave the block. */
+async function settle(kind) {
+  const transfer = newTransfer(kind === "id");
+  for (;;) {
+    let confirmed = false;
+    const confirm = () => void (confirmed = true);
+    try {
+      if (kind === "unlocked") await update(nc, "bank", transfer, { timeout: 1000 });
+      else await withLock(nc, "bank", `lock.${kind}.${counter}`, (held) => held.update(transfer).then(confirm), { ttl: 3000 });
+      return "confirmed";
+    } catch (error) {
+      if (!["unknown", "lost", "timeout"].includes(error.code)) throw error;
+      if (kind !== "id" && error.code === "unknown") return "unknown";
+      if (kind !== "id" && confirmed) return "confirmed"; // A loss undoes nothing.
+    }
   }
 }
 
 const total = async (tx) => (await Promise.all(accounts.map((key) => tx.get(key)))).reduce((sum, entry) => sum + number(entry), 0);
 
-/** expecting returns an error handler that prints a text for one code, and throws all others. */
-const expecting = (code, text) => (error) => {
-  if (error.code !== code) throw error;
-  if (text) console.log(text);
-};
-const report = (transaction) => transaction.then(() => console.log("confirmed"), expecting("unknown", "unknown"));
-
 process.stdin.resume();
 while (!process.stdin.readableEnded) {
-  await report(update(nc, "bank", transfer));
-  await withLock(nc, "bank", `lock.${counter}`, (held) => report(held.update(transfer))).catch(expecting("lost"));
-  await update(nc, "bank", total, { timeout: 200 }).then((sum) => console.log("total", sum), expecting("timeout"));
+  for (const kind of ["unlocked", "plain", "id"]) console.log(await settle(kind));
+  try {
+    console.log("total", await update(nc, "bank", total, { timeout: 200 }));
+  } catch (error) {
+    if (error.code !== "timeout") throw error;
+  }
   await sleep(40);
 }
 process.exit(0);

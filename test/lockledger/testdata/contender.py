@@ -4,7 +4,6 @@ Its block makes requests while a thread works, because a loss must stop both bef
 """
 
 import asyncio
-import functools
 import os
 import ssl
 import sys
@@ -55,8 +54,6 @@ async def ignore(_: Exception) -> None:
 
 
 async def main() -> None:
-    loop = asyncio.get_running_loop()
-    loop.start_tls = functools.partial(loop.start_tls, ssl_shutdown_timeout=0.1)  # as in docs/connect.md
     tls = ssl.create_default_context(cafile=env["NATS_CA"]) if env.get("NATS_CA") else None
     nc = await nats.connect(
         env["NATS_URL"].split(","), user=env.get("NATS_USER"), password=env.get("NATS_PASSWORD"),
