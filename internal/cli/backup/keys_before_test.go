@@ -80,7 +80,6 @@ func TestKeysOfARestoredBucketReachTheOldCluster(t *testing.T) {
 	r := newRigOn(t, old.dir)
 	r.ok(r.restore(RestoreOptions{Bump: DefaultBump}))
 	must(store.PutString(old.ctx, "k", "only on the old cluster"))
-	diverged := old.now()
 	step()
 	_, step = r.follow()
 	later := must(must(r.js.KeyValue(r.ctx, "B")).PutString(r.ctx, "k", "later"))
@@ -90,11 +89,8 @@ func TestKeysOfARestoredBucketReachTheOldCluster(t *testing.T) {
 		r.expectKeys(q, map[string]string{"k": "good"})
 	}
 	r.expectKeys(before(later), map[string]string{"k": "bad"})
-	for _, q := range []KeysQuery{{Revision: new(uint64(3))}, {Time: diverged}} {
-		if got, err := r.keys(q); err == nil && got["k"] != "bad" {
-			t.Errorf("%+v: got %v, which the restored bucket never had", q, got)
-		}
-	}
+	_, err := r.keys(KeysQuery{Revision: new(uint64(3))}) // The restored bucket never had it.
+	r.fails(err, "no backup has")
 
 	var rows []string
 	o := kvclient.ChangeOptions{OnGap: func(gap api.RevisionRange) { rows = append(rows, "gap "+gap.String()) }}
