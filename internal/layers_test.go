@@ -97,6 +97,7 @@ const policy = `
 	cli, cli/keyfile, jetstream/backup < cli/kvclient < cli/adopt;
 	cli/archive, cli/kvclient, sys/child, sys/durable < cli/export < cli/kvdiff < cmd/cleat;
 	cli/kvclient < cli/fleet < cmd/cleat;
+	cli/export, cli/fleet < cli/apply < cmd/cleat;
 	sys/child < cli/adopt;
 	cli/kvclient < cli/backup < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;

@@ -22,21 +22,22 @@ import (
 )
 
 type exportOptions struct {
-	renderer       export.Renderer
-	file, template string
-	at             kvclient.Moment
-	check          string
-	checkSuffix    string
-	checkTimeout   time.Duration
-	watching       bool
-	debounce       time.Duration
-	exec           hook
-	dir            string // once checked, it is also in file
-	reports, host  string
+	renderer           export.Renderer
+	file, template     string
+	at                 kvclient.Moment
+	check              string
+	checkSuffix        string
+	checkTimeout       time.Duration
+	watching           bool
+	debounce           time.Duration
+	exec               hook
+	dir                string // once checked, it is also in file
+	inPlace, reverting bool
+	reports, host      string
 }
 
 func newExportCommand(k *kvCommand) *cobra.Command {
-	o := &exportOptions{exec: hook{retry: true}}
+	o := &exportOptions{}
 	cmd := &cobra.Command{
 		Use:   "export <bucket> [key]",
 		Short: "Export keys and their values to a file",
@@ -48,7 +49,12 @@ use --format raw (the value of one key), --nested, --env-names or --template.
 
 --dir unpacks a directory that put --dir has stored, and replaces the old tree in one step. The files get the owner,
 group and permissions of the directory, which is private (0700) unless you create it first. It must not be a mount
-point or contain other files, so a container mounts its parent.
+point or contain other files, so a container mounts its parent. A service that watches the old tree is not notified.
+
+With --in-place the directory stays, so it may be mounted, watched, or contain other files. Each changed file is renamed
+into place, which is not atomic across files, and files that the export wrote are deleted when they leave the archive.
+A file of the same name is replaced, and keeps its owner and mode, except for the executable bit. A new file gets those
+of its directory. --check gets a copy of the directory as it will be. The export keeps its state in DIRECTORY/.cleat.
 
 A template is a Go text/template, in which . maps keys to values and a missing key is an error. Its functions are
 key NAME, keyOr NAME DEFAULT, tree PREFIX, children PREFIX, fromJSON, quote and shellQuote.
@@ -60,14 +66,22 @@ With --watch the file is kept current, and contains whole transactions only. It 
 and when its keys are lost instead of deleted.
 
 With --exec it also runs a shell command at the start and after each replacement of the file. A failed run is retried
-with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE.
+with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE. The result of a run counts only if the file
+was not replaced meanwhile.
+
+With --revert a failed run puts back the last version that succeeded, or what was there at the start. The command is
+repeated until it succeeds, and then the new version gets a second try, because the service may only have been down.
+A second failure rejects that revision, also across restarts, until the key is written again (put without --if-changed).
+A newer revision is installed immediately. Set --exec-timeout, and do not use it with a lock for rolling restarts, which
+a failure would release to the next host.
 
 With --report it records in another bucket what this host has applied, for kv rollout. That needs write access to the
 keys HOST.> there.`,
 		Example: `  cleat kv export CONFIG > config.yaml
   cleat kv export CONFIG nginx.conf --format raw --file nginx.conf --check 'nginx -t -c "$CLEAT_FILE"'
   cleat kv export CONFIG --prefix app --nested --file app.json --watch --exec 'systemctl reload app'
-  cleat kv export CONFIG rules --dir /etc/app/rules --watch --report rollout`,
+  cleat kv export CONFIG rules --dir /etc/prometheus/rules --in-place --watch --report rollout --revert \
+      --exec 'curl -fsS -X POST localhost:9090/-/reload' --exec-timeout 1m`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		PreRunE: func(cmd *cobra.Command, args []string) error {
@@ -80,6 +94,8 @@ keys HOST.> there.`,
 	f := cmd.Flags()
 	f.StringVar(&o.file, "file", "", "write to `FILE`")
 	f.StringVar(&o.dir, "dir", "", "unpack the key's archive as `DIRECTORY`")
+	f.BoolVar(&o.inPlace, "in-place", false, "with --dir, replace the files one by one, and keep the directory and its other files")
+	f.BoolVar(&o.reverting, "revert", false, "with --exec, put the earlier version back if the command fails")
 	f.StringVar(&o.reports, "report", "", "record this host's progress in `BUCKET`, for kv rollout")
 	f.StringVar(&o.host, "host", "", "with --report, the unique `NAME` of this host (default: its host name)")
 	f.Var(exportFormat{&o.renderer.Format}, "format", "the format: "+strings.Join(exportFormats(), ", "))
@@ -138,6 +154,10 @@ func (o *exportOptions) checkFlags(cmd *cobra.Command) error {
 	switch given := cmd.Flags().Changed; {
 	case given("exec") && !o.watching:
 		return cli.Usagef("--exec requires --watch")
+	case o.reverting && !given("exec"):
+		return cli.Usagef("--revert requires --watch and --exec")
+	case o.inPlace && !given("dir"):
+		return cli.Usagef("--in-place requires --dir")
 	case o.watching && o.file == "":
 		return cli.Usagef("--watch requires --file or --dir")
 	case given("check") && strings.TrimSpace(o.check) == "":

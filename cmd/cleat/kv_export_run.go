@@ -4,48 +4,56 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os"
-	"os/signal"
 	"path/filepath"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/apply"
 	"github.com/cleatkv/cleat/internal/cli/export"
 	"github.com/cleatkv/cleat/internal/cli/fleet"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/subject"
-	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
 // exportRun is one run of kv export.
 type exportRun struct {
 	*exportOptions
 	*clientRun
-	bucket   string
-	progress *fleet.Progress
+	bucket string
 }
 
 func (e exportRun) run(ctx context.Context) error {
-	e.progress = &fleet.Progress{Publish: func(fleet.Outcome) {}}
+	host := e.newHost()
 	if e.reports != "" {
 		path, err := filepath.Abs(e.file)
 		if err != nil {
 			return err
 		}
-		reporter := fleet.StartReporter(e.Client, e.reports, fleet.Export{Host: e.host, Path: path, Bucket: e.bucket, Keys: e.renderer.Filter}, note)
-		defer reporter.Close()
-		e.progress.Publish = reporter.Publish
+		about := fleet.Export{Host: e.host, Path: path, Bucket: e.bucket, Keys: e.renderer.Filter, Watching: e.watching}
+		host.Reporter = fleet.StartReporter(e.Client, e.reports, about, note)
+		defer host.Reporter.Close()
 	}
 	e.warnOfHiddenKeys(ctx, e.bucket, e.renderer.Filter)
 	if e.file != "" && e.renderer.Flat() && (export.File{Path: e.file}).IsNested(e.renderer.Format) {
 		note("warning: " + e.file + " is nested, but this export is flat, so its application may not read it; pass --nested")
 	}
 	if !e.watching {
-		return e.once(ctx)
+		return e.once(ctx, host)
 	}
-	return e.exec.during(ctx, e.keep)
+	return host.Watch(ctx, e.source(), e.debounce)
+}
+
+func (e exportRun) newHost() *apply.Host {
+	return &apply.Host{
+		Bucket: e.bucket,
+		File: export.File{Path: e.file, Dir: e.renderer.Dir, InPlace: e.inPlace, KeepInode: !e.watching, Suffix: e.checkSuffix,
+			Warn: func(err error) { note("warning: " + err.Error()) }},
+		Check: apply.Command{Line: e.check, Timeout: e.checkTimeout},
+		Exec:  e.exec.command(), Retry: true, Revert: e.reverting,
+		Written: e.written, Notify: note,
+	}
 }
 
 func (e exportRun) source() *export.Source {
@@ -79,11 +87,11 @@ func (e exportRun) render(ctx context.Context, entries map[string]jetstream.KeyV
 	if err := r.Incomplete(keys); err != nil && dump {
 		note("warning: " + err.Error())
 	} else if err != nil {
-		return nil, e.kept(err)
+		return nil, err
 	}
 	c, err := r.Render(keys)
 	if err != nil {
-		return nil, e.kept(err)
+		return nil, err
 	}
 	if !dump && !e.at.Given() {
 		missing, absences := r.Missing(keys, keys), kvclient.Absences(entries)
@@ -98,126 +106,54 @@ func (e exportRun) render(ctx context.Context, entries map[string]jetstream.KeyV
 	return c, nil
 }
 
-func (e exportRun) once(ctx context.Context) error {
+func (e exportRun) once(ctx context.Context, host *apply.Host) error {
 	entries, version, err := e.read(ctx)
 	if err != nil {
 		return err
 	}
-	if err := e.write(ctx, entries); err != nil {
-		e.refuse(ctx, version, err)
+	d := apply.Delivery{Version: version}
+	d.Content, d.Err = e.render(ctx, entries)
+	if d.Err == nil {
+		e.warnOfContent(d.Content, entries)
+		d.Flaw = e.omissions(d.Content)
+	}
+	for _, entry := range entries { // order: a maximum
+		d.Revision = max(d.Revision, entry.Revision())
+	}
+	switch {
+	case e.file != "":
+		return host.Once(ctx, d)
+	case d.Err != nil:
+		return d.Err
+	}
+	e.out.Raw = e.out.Raw || !e.style.Terminal // A redirected file must be exact.
+	if _, err := e.out.Write(d.Content.Data); err != nil {
 		return err
 	}
-	e.progress.Replaced(version)(nil)
-	return nil
+	e.written(d.Content)
+	return d.Flaw
 }
 
-// refuse records that a version was not installed, unless the error says nothing about that version.
-func (e exportRun) refuse(ctx context.Context, version kvclient.Version, err error) {
-	if reason := export.Reason(err); reason != "" && ctx.Err() == nil {
-		e.progress.Refused(version, reason)
-	}
-}
-
-// write exports entries. If the format cannot hold some, it writes the others and then returns an error.
-func (e exportRun) write(ctx context.Context, entries map[string]jetstream.KeyValueEntry) error {
-	content, err := e.render(ctx, entries)
-	if err != nil {
-		return err
-	}
-	if filter := e.renderer.Filter; len(entries) == 0 && filter != ">" && !content.Shaped {
+func (e exportRun) warnOfContent(c *export.Content, entries map[string]jetstream.KeyValueEntry) {
+	if filter := e.renderer.Filter; len(entries) == 0 && filter != ">" && !c.Shaped {
 		note(fmt.Sprintf("warning: the export is empty, because no key of %s matches %s", e.bucket, filter))
 	}
 	if e.renderer.Flat() {
 		noteKeys("warning: an import makes these keys permanent, because an export has no leases or TTLs", kvclient.Temporary(entries))
 	}
-	var revision uint64
-	for _, entry := range entries { // order: a maximum
-		revision = max(revision, entry.Revision())
-	}
-	if e.file == "" {
-		e.out.Raw = e.out.Raw || !e.style.Terminal // A redirected file must be exact.
-		_, err = e.out.Write(content.Data)
-	} else if _, err = e.destination(ctx, revision).Replace(content); export.CheckFailed(err) {
-		err = e.kept(err)
-	}
-	if err != nil {
-		return err
-	}
-	if e.report(content); len(content.Omitted) > 0 {
-		return &cli.Error{Code: cli.ExitGeneral,
-			Err:   fmt.Errorf("the export omits %s whose name or value %s cannot represent", cli.Plural(len(content.Omitted), "key"), e.renderer.Format),
-			Hints: append(firstLines(content.Omitted), "YAML and JSON hold any value, and a backup includes every key: cleat backup --help")}
-	}
-	return nil
 }
 
-// keep rewrites the file whenever the keys change, and calls replaced each time. The first good export always counts,
-// because an earlier process may have ended before it could act on the file.
-func (e exportRun) keep(ctx context.Context, replaced func(hookRequest)) error {
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
-	started, stale := false, false
-	return e.source().Watch(ctx, export.File{Path: e.file}, e.debounce, func(content *export.Content, version kvclient.Version, err error) error {
-		changed := false
-		if err == nil {
-			changed, err = e.destination(ctx, version.Revision).Replace(content)
-			if err != nil && !started && !export.CheckFailed(err) {
-				defer fail(err) // No change of the keys corrects an unwritable path.
-			}
-		}
-		switch {
-		case err != nil:
-			stale = true
-			e.refuse(ctx, version, err)
-			return e.kept(err)
-		case changed || !started:
-			e.report(content)
-			noteKeys("warning: the export omits keys whose names or values the file format cannot represent", content.Omitted)
-			replaced(hookRequest{e.env(e.file, version.Revision), e.progress.Replaced(version)})
-		default:
-			e.progress.Unchanged(version)
-			if stale {
-				note(e.file + " is current again")
-			}
-		}
-		started, stale = true, false
+// omissions returns the error of a single export whose format cannot hold some keys. It still writes the others.
+func (e exportRun) omissions(c *export.Content) error {
+	if len(c.Omitted) == 0 {
 		return nil
-	})
-}
-
-// kept adds to an error that the file was left alone.
-func (e exportRun) kept(err error) error {
-	if e.file == "" {
-		return err
 	}
-	return fmt.Errorf("keeping %s unchanged: %w", e.file, err)
+	return &cli.Error{Code: cli.ExitGeneral,
+		Err:   fmt.Errorf("the export omits %s whose name or value %s cannot represent", cli.Plural(len(c.Omitted), "key"), e.renderer.Format),
+		Hints: append(firstLines(c.Omitted), "YAML and JSON hold any value, and a backup includes every key: cleat backup --help")}
 }
 
-func (e exportRun) env(file string, revision uint64) []string {
-	return []string{"CLEAT_BUCKET=" + e.bucket, fmt.Sprint("CLEAT_REVISION=", revision), "CLEAT_FILE=" + file}
-}
-
-func (e exportRun) destination(ctx context.Context, revision uint64) export.File {
-	f := export.File{Path: e.file, InPlace: !e.watching, Warn: func(err error) { note("warning: " + err.Error()) }}
-	if e.check == "" {
-		return f
-	}
-	f.Suffix = e.checkSuffix
-	f.Check = func(candidate string) error {
-		candidate, err := filepath.Abs(candidate) // nginx, for one, resolves a relative path elsewhere.
-		if err != nil {
-			return err
-		}
-		ctx, stop := signal.NotifyContext(ctx, child.StopSignals...) // A signal must not leave the candidate behind.
-		defer stop()
-		cmd := child.Shell(e.check)
-		cmd.Stdout, cmd.Stderr, cmd.Env = os.Stderr, os.Stderr, append(cmd.Environ(), e.env(candidate, revision)...)
-		return child.Run(ctx, cmd, e.checkTimeout)
-	}
-	return f
-}
-
-func (e exportRun) report(c *export.Content) {
+func (e exportRun) written(c *export.Content) {
 	if c.Tree != nil {
 		fmt.Fprintf(cli.Stderr, "%s of %s written to %s\n", cli.Plural(c.Tree.Files(), "file"), e.bucket, e.dir)
 	} else if e.file != "" {
@@ -225,6 +161,9 @@ func (e exportRun) report(c *export.Content) {
 	}
 	for _, w := range c.Warnings {
 		noteKeys("warning: "+w.Text, w.Keys)
+	}
+	if e.watching {
+		noteKeys("warning: the export omits keys whose names or values the file format cannot represent", c.Omitted)
 	}
 }
 

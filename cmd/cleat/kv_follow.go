@@ -2,12 +2,12 @@ package main
 
 import (
 	"context"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/apply"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
@@ -29,10 +29,6 @@ func checkDebounce(cmd *cobra.Command, d time.Duration, with string, enabled boo
 
 // execOnChange runs a shell command after each burst of changes.
 func execOnChange(ctx context.Context, f *kvclient.Follower, h hook) error {
-	return h.during(ctx, func(ctx context.Context, trigger func(hookRequest)) error {
-		return f.OnChange(ctx, func(revision uint64) {
-			env := []string{"CLEAT_BUCKET=" + f.Bucket, "CLEAT_REVISION=" + strconv.FormatUint(revision, 10)}
-			trigger(hookRequest{env, func(error) {}})
-		})
-	})
+	host := apply.Host{Bucket: f.Bucket, Exec: h.command(), Retry: h.retry, Notify: note}
+	return host.OnChange(ctx, f)
 }

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -35,17 +34,21 @@ type directory struct {
 	live, state, candidate string
 }
 
-// replaceTree is Replace for a directory. Entries get the owner, group and permissions of the directory itself.
-func (f File) replaceTree(tree archive.Tree) (changed bool, err error) {
+// directory resolves the symbolic links in the path of a directory, which need not exist.
+func (f File) directory() (directory, error) {
 	live, err := filepath.EvalSymlinks(f.Path)
 	if errors.Is(err, fs.ErrNotExist) {
 		live, err = filepath.Clean(f.Path), nil
 	}
+	return directory{f, live, stateBeside(live), stateBeside(live) + "-new"}, err
+}
+
+// replaceTree is Replace for a directory. Entries get the owner, group and permissions of the directory itself.
+func (f File) replaceTree(tree archive.Tree) (changed bool, err error) {
+	d, err := f.directory()
 	if err != nil {
 		return false, err
 	}
-	state := filepath.Join(filepath.Dir(live), "."+filepath.Base(live)+".cleat")
-	d := directory{f, live, state, state + "-new"}
 	lock, err := d.lock()
 	if err != nil {
 		return false, err
@@ -55,14 +58,18 @@ func (f File) replaceTree(tree archive.Tree) (changed bool, err error) {
 		return false, err
 	}
 	root, _, err := d.inspect()
-	if err != nil || root != nil && holds(live, tree) {
+	if err != nil || root != nil && holds(d.live, tree) {
 		return false, err
 	}
 	defer func() { _ = os.RemoveAll(d.candidate) }() // The next export reports a failure.
 	if err := d.prepare(tree, root); err != nil {
 		return false, err
 	}
-	return true, d.install(tree)
+	if err := d.before(); err != nil {
+		return false, err
+	}
+	err = d.install(tree)
+	return err == nil, err
 }
 
 // lock waits for other exports of the directory, and excludes them until the returned file is closed.
@@ -72,10 +79,15 @@ func (d directory) lock() (*os.File, error) {
 			return nil, err
 		}
 		if err := os.Mkdir(d.state, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-			return nil, fmt.Errorf("cannot build a tree beside %s, in %s: %w", d.Path, filepath.Dir(d.live), errors.Unwrap(err))
+			return nil, fmt.Errorf("cannot build a tree beside %s, in %s: %w; --in-place needs no writable parent",
+				d.Path, filepath.Dir(d.live), errors.Unwrap(err))
 		}
 	}
-	lock, err := os.OpenFile(filepath.Join(d.state, "lock"), os.O_RDWR|os.O_CREATE, newFileMode)
+	return d.awaitLock(os.OpenFile(filepath.Join(d.state, lockFile), os.O_RDWR|os.O_CREATE, newFileMode))
+}
+
+// awaitLock locks a file that has just been opened, and closes it if that fails.
+func (d directory) awaitLock(lock *os.File, err error) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -101,16 +113,18 @@ func (d directory) inspect() (root fs.FileInfo, names []string, err error) {
 	case isMountPoint(d.live):
 		return nil, nil, mountError(d.Path)
 	}
-	record, err := os.ReadFile(filepath.Join(d.state, "names"))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	written, err := d.written()
+	if err != nil {
 		return nil, nil, err
 	}
-	written := strings.Split(string(record), "\x00")
+	_, err = os.Lstat(filepath.Join(d.live, innerState, lockFile))
+	wasInPlace := err == nil // The state of that export goes with the old tree.
 	err = archive.Walk(d.live, func(name string, info fs.FileInfo) error {
 		path := filepath.Join(d.live, name)
-		switch {
+		switch top, _, _ := strings.Cut(name, "/"); {
+		case wasInPlace && top == innerState:
 		case !has(written, name) || archive.KindOf(info.Mode()) == "":
-			return fmt.Errorf("%w, such as %s: move them away", errForeign, path)
+			return fmt.Errorf("%w, such as %s: move them away, or keep them with --in-place", errForeign, path)
 		case isMountPoint(path):
 			return mountError(path)
 		}
@@ -121,13 +135,29 @@ func (d directory) inspect() (root fs.FileInfo, names []string, err error) {
 }
 
 func mountError(path string) error {
-	return fmt.Errorf("%w: export to a directory below %s, or mount its parent instead", errMountPoint, path)
+	return fmt.Errorf("%w: pass --in-place, export to a directory below %s, or mount its parent instead", errMountPoint, path)
+}
+
+// written returns the sorted names that exports may delete. An export with InPlace keeps them inside the directory, and
+// each kind of export takes over from the other.
+func (d directory) written() ([]string, error) {
+	outer, err := readNames(d.state)
+	if err != nil && !d.InPlace { // An export in place need not have access to the parent.
+		return nil, err
+	}
+	if has(outer, innerState) && !d.InPlace { // It came with an archive, or an exchange was interrupted.
+		return outer, nil
+	}
+	inner, err := readNames(filepath.Join(d.live, innerState))
+	if inner == nil && (err == nil || !d.InPlace) {
+		return outer, nil
+	}
+	return inner, err
 }
 
 // record stores the names that exports may delete.
 func (d directory) record(names []string) error {
-	slices.Sort(names)
-	return durable.Replace(vfs.Default, filepath.Join(d.state, "names"), ".new", []byte(strings.Join(slices.Compact(names), "\x00")))
+	return durable.Replace(vfs.Default, filepath.Join(d.state, namesFile), ".new", encodeNames(names))
 }
 
 // prepare builds and checks the candidate.
@@ -201,6 +231,10 @@ func (d directory) install(tree archive.Tree) error {
 	if err := d.record(append(tree.Names(), old...)); err != nil { // A crash may leave either tree.
 		return err
 	}
+	if where := mountedElsewhere(d.live); where != "" {
+		d.warn(fmt.Errorf("%s is also mounted at %s, which keeps the old directory and becomes empty: "+
+			"pass --in-place and mount it again, or mount its parent instead", d.Path, where))
+	}
 	if len(old) == 0 {
 		err = syscall.Rename(d.candidate, d.live) // Unlike os.Rename, it replaces an empty directory.
 	} else {
@@ -210,7 +244,7 @@ func (d directory) install(tree archive.Tree) error {
 	case errors.Is(err, syscall.EBUSY):
 		return mountError(d.Path)
 	case errors.Is(err, syscall.EINVAL), errors.Is(err, syscall.EXDEV), errors.Is(err, errors.ErrUnsupported):
-		return fmt.Errorf("%w (%w): export to a local file system instead of %s", errNoExchange, err, d.Path)
+		return fmt.Errorf("%w (%w): pass --in-place, or export to a local file system instead of %s", errNoExchange, err, d.Path)
 	case err != nil:
 		return fmt.Errorf("cannot replace %s: %w", d.Path, err)
 	}
@@ -226,12 +260,6 @@ func (d directory) install(tree archive.Tree) error {
 		time.Sleep(readersGrace)
 	}
 	return nil
-}
-
-func (d directory) warn(err error) {
-	if err != nil {
-		d.Warn(err)
-	}
 }
 
 // modeOf returns the mode of an entry below root. Without a root, only the owner has access, because values may be secrets.

@@ -14,6 +14,10 @@ var (
 	errForeign    = errors.New("the directory has files that the export did not write")
 	errMountPoint = errors.New("a mount point cannot be replaced")
 	errNoExchange = errors.New("the file system cannot exchange two directories in one step")
+	errInTheWay   = errors.New("the archive has a file in place of a directory that contains other files")
+	errInnerMount = errors.New("a mount point inside the directory cannot be changed")
+	errUnusable   = errors.New("unusable") // of a record in a state directory
+	errReserved   = errors.New("the archive contains " + innerState + ", where --in-place keeps its state")
 )
 
 // checkError is the failure of File.Check.
@@ -22,8 +26,10 @@ type checkError struct{ cause error }
 func (e checkError) Error() string { return "the check failed: " + e.cause.Error() }
 func (e checkError) Unwrap() error { return e.cause }
 
-// CheckFailed reports whether File.Check has caused an error.
-func CheckFailed(err error) bool { return errors.As(err, new(checkError)) }
+// BlamesContent reports whether Replace has refused this content, and may accept another.
+func BlamesContent(err error) bool {
+	return errors.As(err, new(checkError)) || errors.Is(err, errInTheWay) || errors.Is(err, errInnerMount) || errors.Is(err, errReserved)
+}
 
 // heldError is a Keeper's refusal. It names only keys.
 type heldError struct{ error }
@@ -41,7 +47,12 @@ func Reason(err error) string {
 	if errors.Is(err, errIncomplete) || natskv.Recoverable(err) {
 		return ""
 	}
-	for _, known := range []error{errNoKey, errForeign, errMountPoint, errNoExchange, archive.ErrTooLarge, archive.ErrInvalid} {
+	for _, known := range []error{errForeign, errMountPoint, errNoExchange} {
+		if errors.Is(err, known) {
+			return known.Error() + "; see --in-place"
+		}
+	}
+	for _, known := range []error{errNoKey, errInTheWay, errInnerMount, errReserved, archive.ErrTooLarge, archive.ErrInvalid} {
 		if errors.Is(err, known) {
 			return known.Error()
 		}

@@ -21,7 +21,7 @@ type linkedFile struct {
 
 func newLinkedFile(t *testing.T) *linkedFile {
 	f := &linkedFile{t: t, link: filepath.Join(t.TempDir(), "link")}
-	f.File = File{Path: filepath.Join(t.TempDir(), "a.yml"), InPlace: true, Warn: func(err error) { t.Error(err) }}
+	f.File = File{Path: filepath.Join(t.TempDir(), "a.yml"), KeepInode: true, Warn: func(err error) { t.Error(err) }}
 	f.must(os.WriteFile(f.Path, []byte("old"), 0o600))
 	f.must(os.Link(f.Path, f.link))
 	return f

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Keeper renders the successive states of a watch, and refuses those that result from an unintended loss instead of a write.
@@ -169,8 +170,11 @@ func (k *Keeper) refusal(s *kvclient.State, e *evidence) error {
 	switch e.verdict() {
 	case keepHidden:
 		return held("the user may no longer read key %s", s.Hidden)
-	case keepEmpty:
-		return held("no key matches %s%s", r.Filter, since)
+	case keepEmpty: // The usual cause is a wrong name, or a host that starts before the first put. --allow-empty is no remedy.
+		if !subject.HasWildcard(r.Filter) {
+			return heldError{fmt.Errorf("no key matches %s%s: check its name, or write it with cleat kv put", r.Filter, since)}
+		}
+		return heldError{fmt.Errorf("no key matches %s%s: check the filter, or write the keys (--allow-empty would empty the file)", r.Filter, since)}
 	case keepShapeless:
 		shape := cmp.Or(k.last.enclosing, k.last.shapes.Covering(r.Filter), keyfile.Join(r.Prefix, keyfile.ShapeKey))
 		return held("the shape %s has vanished%s: import the file again with --nested", shape, since)

@@ -25,13 +25,19 @@ const (
 	enclosingMark = "user.cleat.enclosing"
 )
 
-// File is the destination of an export. It is a directory if the Content has a Tree.
+// File is the destination of an export.
 type File struct {
-	Path    string
-	InPlace bool                         // keep the inode if there is no Check, or if a rename is impossible
-	Check   func(candidate string) error // validates new content in a temporary file; may be nil
-	Suffix  string                       // ends the name of the file that Check gets; by default, the extension of Path
-	Warn    func(error)
+	Path      string
+	Dir       bool                         // it is a directory, and each Content has a Tree
+	InPlace   bool                         // the directory stays, and its files are replaced one by one
+	KeepInode bool                         // keep a file's inode if there is no Check, or if a rename is impossible
+	Check     func(candidate string) error // validates new content in a temporary file or directory; may be nil
+	Suffix    string                       // ends the name of the file that Check gets; by default, the extension of Path
+	Warn      func(error)
+
+	// Before runs after Check and before the first change, which its error prevents. It may be nil. A rewrite that keeps
+	// the inode does not call it.
+	Before func() error
 }
 
 // renameError means that the file can be written only in place.
@@ -39,8 +45,11 @@ type renameError struct{ error }
 
 // Replace gives the file new content, so that whoever opens it, even after a power failure, sees either the old or the
 // new content. It follows symbolic links, and keeps the file's permissions, owner, group and extended attributes. It
-// reports whether the content was different.
+// reports whether the destination has changed. Only with InPlace can that be true together with an error.
 func (f File) Replace(c *Content) (changed bool, err error) {
+	if c.Tree != nil && f.InPlace {
+		return f.mergeTree(c.Tree)
+	}
 	if c.Tree != nil {
 		return f.replaceTree(c.Tree)
 	}
@@ -59,7 +68,7 @@ func (f File) Replace(c *Content) (changed bool, err error) {
 }
 
 func (f File) write(data []byte) (changed bool, err error) {
-	if f.InPlace && f.Check == nil {
+	if f.KeepInode && f.Check == nil {
 		changed, err = f.replaceKeepingInode(data)
 		if !errors.Is(err, errNotWritable) {
 			return changed, err
@@ -69,7 +78,7 @@ func (f File) write(data []byte) (changed bool, err error) {
 		return false, nil
 	}
 	err = f.rename(data)
-	if f.InPlace && errors.As(err, new(renameError)) {
+	if f.KeepInode && errors.As(err, new(renameError)) {
 		err = f.overwrite(data)
 	}
 	return true, err
@@ -138,7 +147,7 @@ func (f File) rename(data []byte) error {
 		if err := copyAttributes(candidate, path); err != nil {
 			f.Warn(err)
 		}
-		if err := copyAccess(candidate, path, old); err != nil && f.InPlace {
+		if err := copyAccess(candidate, path, old); err != nil && f.KeepInode {
 			return renameError{err}
 		} else if err != nil {
 			f.Warn(err)
@@ -148,6 +157,9 @@ func (f File) rename(data []byte) error {
 		return classify(fmt.Errorf("cannot set the mode of %s: %w", path, errors.Unwrap(err)))
 	}
 	if err := f.fill(candidate, data); err != nil {
+		return err
+	}
+	if err := f.before(); err != nil {
 		return err
 	}
 	switch err := errors.Unwrap(os.Rename(candidate.Name(), path)); {
@@ -217,6 +229,19 @@ func (f File) check(candidate string) error {
 		return checkError{err}
 	}
 	return nil
+}
+
+func (f File) before() error {
+	if f.Before == nil {
+		return nil
+	}
+	return f.Before()
+}
+
+func (f File) warn(err error) {
+	if err != nil {
+		f.Warn(err)
+	}
 }
 
 // writeError names the export's file in an error, which may name a temporary one.

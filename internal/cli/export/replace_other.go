@@ -13,4 +13,8 @@ func setMark(_, _, _ string) {}
 
 func readMark(_, _ string) string { return "" }
 
+func ownerOf(os.FileInfo) (uid, gid int) { return -1, -1 }
+
+func mayWriteIn(string) error { return nil }
+
 func sameOwner(_, _ os.FileInfo) bool { return true }

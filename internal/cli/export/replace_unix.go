@@ -89,6 +89,16 @@ func readMark(path, mark string) string {
 	return string(buf[:n])
 }
 
+func ownerOf(info os.FileInfo) (uid, gid int) {
+	st := info.Sys().(*syscall.Stat_t)
+	return int(st.Uid), int(st.Gid)
+}
+
+// mayWriteIn returns an error if the user may not create and delete the entries of a directory.
+func mayWriteIn(dir string) error {
+	return unix.Faccessat(unix.AT_FDCWD, dir, unix.W_OK|unix.X_OK, unix.AT_EACCESS)
+}
+
 func sameOwner(a, b os.FileInfo) bool {
 	x, y := a.Sys().(*syscall.Stat_t), b.Sys().(*syscall.Stat_t)
 	return x.Uid == y.Uid && x.Gid == y.Gid

@@ -1,0 +1,63 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/child"
+)
+
+// warnEvery is the interval at which a reload that is still running is logged.
+const warnEvery = 30 * time.Second
+
+// Command is a shell command.
+type Command struct {
+	Line    string        // "" for none
+	Timeout time.Duration // a check needs one; for a reload, 0 means none
+}
+
+func (h *Host) env(file string, revision uint64) []string {
+	env := []string{"CLEAT_BUCKET=" + h.Bucket, fmt.Sprint("CLEAT_REVISION=", revision)}
+	if file != "" {
+		env = append(env, "CLEAT_FILE="+file)
+	}
+	return env
+}
+
+func (h *Host) runCheck(ctx context.Context, candidate string, revision uint64) error {
+	candidate, err := filepath.Abs(candidate) // nginx, for one, resolves a relative path elsewhere.
+	if err != nil {
+		return err
+	}
+	ctx, stop := signal.NotifyContext(ctx, child.StopSignals...) // A signal must not leave the candidate behind.
+	defer stop()
+	cmd := child.Shell(h.Check.Line)
+	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stderr, os.Stderr, append(cmd.Environ(), h.env(candidate, revision)...)
+	return child.Run(ctx, cmd, h.Check.Timeout)
+}
+
+// runReload has no context, because a service must not be left halfway through a restart.
+func (h *Host) runReload(revision uint64) error {
+	cmd := child.Shell(h.Exec.Line)
+	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stdout, os.Stderr, append(cmd.Environ(), h.env(h.File.Path, revision)...)
+	done := make(chan error)
+	go func() {
+		if h.Exec.Timeout > 0 {
+			done <- child.Run(context.Background(), cmd, h.Exec.Timeout)
+		} else {
+			done <- cmd.Run()
+		}
+	}()
+	for waited := warnEvery; ; waited += warnEvery {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(warnEvery):
+			h.Notify(fmt.Sprintf("warning: the command is still running after %s, and blocks later runs; limit it with --exec-timeout", waited))
+		}
+	}
+}

@@ -1,0 +1,382 @@
+// Package apply takes each version of an export to its service: check, install, reload, revert and report. A machine
+// without I/O decides the steps, and a loop carries them out. See ADR 93.
+package apply
+
+import (
+	"fmt"
+	"reflect"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cli/export"
+	"github.com/cleatkv/cleat/internal/cli/fleet"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+)
+
+// The pause before a failed step is repeated doubles from pauseMin to pauseMax.
+const pauseMin, pauseMax = time.Second, 30 * time.Second
+
+// rejectAfter is the number of failures that reject a version.
+const rejectAfter = 2
+
+// offer is a version that could be installed.
+type offer struct {
+	id      string // differs after each write of a key; needed only to revert
+	version kvclient.Version
+	content *export.Content
+	checkAs uint64 // see Delivery.Revision
+}
+
+// action is a step that the machine asks of the loop. Its comment names the event that must follow.
+type action any
+
+type (
+	check    struct{ offer }            // compare and check; checked or finished follows, at any time
+	install  struct{ next, good offer } // go on after checked; saved and finished follow before any other event
+	reload   struct{ revision uint64 }  // run the command; reloaded follows, at any time
+	restore  struct{}                   // put the fallback back; restored follows before any other event
+	wait     struct{ time.Duration }    // replace the timer; elapsed follows, at any time
+	remember struct{ export.Failure }   // store the failure
+	forget   struct{}                   // delete the fallback and the failure
+	report   struct{ fleet.Outcome }    // publish it
+	say      struct{ text string }      // log it
+)
+
+// holding is what the destination has.
+type holding int
+
+const (
+	unknown  holding = iota // what was there at the start, or a part of a change
+	version                 // machine.installed
+	fallback                // the last version that succeeded, or what was there before the first
+)
+
+// result is the service's answer to what the destination has.
+type result int
+
+const (
+	unanswered result = iota
+	accepted
+	failed
+)
+
+// policy is the part of the flags that the machine needs.
+type policy struct {
+	reloads bool   // there is a command; otherwise every install is accepted
+	retries bool   // a failed run is repeated
+	reverts bool   // it requires the other two
+	rewrite string // tells the user how to write the keys again
+}
+
+// machine decides what a host does next. The loop passes it each event, and then calls next until that returns nil.
+//
+// Installs do not wait for the command, so that a slow one cannot hold back a correction. With reverts, a version goes:
+//
+//	first try --fails--> fallback, reloaded until that succeeds --> second try --fails--> fallback, for good
+type machine struct {
+	policy
+	queue    []action
+	stopping bool
+
+	latest   offer // zero if the latest version has no content
+	refusal  *fleet.Outcome
+	checkDue bool
+	checking bool
+
+	files     holding
+	installed offer
+	service   service
+	trial     trial
+
+	good       offer // the last accepted version
+	applied    *uint64
+	otherFiles *int
+	reported   *fleet.Outcome
+}
+
+// service is the state of the command for what the destination has now.
+type service struct {
+	result   result
+	cause    string // of failed
+	due      bool
+	running  bool
+	outdated bool // the destination has changed during the run, so its result does not count
+	waiting  bool // for the timer, which also paces a failing restore
+	pause    time.Duration
+}
+
+// trial is the state of a revert. Its export.Trial is also on the disk.
+type trial struct {
+	export.Trial
+	final      bool // the installed version is on its second try
+	restoreDue bool
+	stuck      string // why the last restore has failed
+	abandoned  bool   // the restore before a stop has been tried
+}
+
+// newMachine resumes the trial of an earlier process.
+func newMachine(p policy, t export.Trial) *machine {
+	m := &machine{policy: p, trial: trial{Trial: t, restoreDue: t.Failure.Count > 0}}
+	if !p.reverts && t != (export.Trial{}) { // The fallback would be stale by the time that --revert is back.
+		m.trial, m.queue = trial{}, []action{forget{}}
+	}
+	return m
+}
+
+// offered takes a version, or the same one again. It must not be called while checking.
+func (m *machine) offered(o offer) {
+	known := m.latest.id == o.id
+	m.latest = o
+	m.checkDue = m.failures() == 0 || m.secondTryDue()
+	if m.checkDue {
+		return
+	}
+	m.refusal = nil
+	if m.installed.id == o.id {
+		m.installed = o
+	}
+	if !known && m.failures() == rejectAfter {
+		m.sayRejected(o)
+	}
+}
+
+// withheld takes a version that has no content. reason is "" if the cause is not that version, as in an outage. It must not
+// be called while checking.
+func (m *machine) withheld(v kvclient.Version, reason string) {
+	if reason != "" {
+		m.latest, m.checkDue = offer{}, false
+	}
+	m.refuse(v, reason)
+}
+
+func (m *machine) refuse(v kvclient.Version, reason string) {
+	if reason != "" {
+		m.refusal = &fleet.Outcome{State: fleet.CheckFailed, Error: reason, Version: v}
+	}
+	if m.files == unknown && m.trial.Fallback != nil { // No run will ever test these files.
+		m.trial.restoreDue = true
+	}
+}
+
+// checked means that the latest version differs from the destination, and has passed its check.
+func (m *machine) checked() { m.queue = append(m.queue, install{m.latest, m.good}) }
+
+// saved means that the disk has a fallback.
+func (m *machine) saved(f export.Fallback) { m.trial.Fallback = &f }
+
+// counted takes the number of other files.
+func (m *machine) counted(n *int) { m.otherFiles = n }
+
+// finished ends a check or an install. Unless ok, reason is that of withheld, and changed means a partial install.
+func (m *machine) finished(changed, ok bool, reason string) {
+	m.checking, m.checkDue = false, false
+	if !ok {
+		if changed {
+			m.replaced(unknown)
+		}
+		m.refuse(m.latest.version, reason)
+		return
+	}
+	// The first version always gets a run, because an earlier process may have ended before its own.
+	fresh := changed || m.files == unknown
+	other := m.files != version || m.installed.id != m.latest.id
+	if fresh || other {
+		m.trial.final, m.trial.restoreDue, m.trial.stuck = m.secondTryDue(), false, ""
+	}
+	if fresh {
+		m.replaced(version)
+	} else if other && m.reverts && m.service.result == failed { // A new revision does not inherit a failure.
+		m.service = service{due: true, running: m.service.running, outdated: m.service.outdated}
+	}
+	m.files, m.installed, m.refusal = version, m.latest, nil
+	if m.trial.Failure.Count > 0 && m.failures() == 0 {
+		m.record(export.Failure{})
+	}
+}
+
+// replaced notes a change of the destination.
+func (m *machine) replaced(files holding) {
+	m.files = files
+	m.service = service{due: m.reloads && files != unknown, running: m.service.running, outdated: m.service.running}
+	if !m.reloads {
+		m.service.result = accepted
+	}
+}
+
+// reloaded takes the result of a run. cause is "" for a success.
+func (m *machine) reloaded(cause string) {
+	s := &m.service
+	outdated := s.outdated
+	s.running, s.outdated = false, false
+	switch {
+	case cause != "" && m.stopping: // The stop signal may have ended the command too.
+	case cause != "" && outdated:
+		m.say("the command failed, and runs again for a later change: %s", cause)
+	case outdated:
+	case cause == "":
+		*s = service{result: accepted}
+		m.checkDue = m.checkDue || m.secondTryDue()
+	case m.reverts && m.files == version:
+		*s = service{result: failed, cause: cause}
+		m.fail()
+	case m.retries:
+		s.result, s.cause = failed, cause
+		m.say("the command failed, and runs again in %s: %s", m.backOff(), cause)
+	default:
+		s.result, s.cause = failed, cause
+		m.say("the command failed, and runs again after the next change: %s", cause)
+	}
+}
+
+// fail starts a revert. The failure is stored first, so that a restart does not install the version again.
+func (m *machine) fail() {
+	f := export.Failure{ID: m.installed.id, Count: 1, Cause: m.service.cause}
+	if m.trial.final {
+		f.Count = rejectAfter
+	}
+	m.record(f)
+	m.trial.restoreDue = true
+	if m.trial.final {
+		m.sayRejected(m.installed)
+	} else {
+		m.say("the command failed for revision %d, which is reverted, and tried again once the command succeeds: %s",
+			m.installed.version.Revision, f.Cause)
+	}
+}
+
+func (m *machine) record(f export.Failure) {
+	m.trial.Failure = f
+	m.queue = append(m.queue, remember{f})
+}
+
+// restored ends a restore. reason is "" for a success.
+func (m *machine) restored(changed bool, reason string) {
+	m.trial.stuck = reason
+	if reason == "" {
+		m.trial.restoreDue = false
+		m.replaced(fallback)
+		return
+	}
+	if pause := m.service.pause; changed {
+		m.replaced(unknown)
+		m.service.pause = pause
+	}
+	m.backOff()
+}
+
+func (m *machine) backOff() time.Duration {
+	s := &m.service
+	s.waiting, s.pause = true, min(max(2*s.pause, pauseMin), pauseMax)
+	m.queue = append(m.queue, wait{s.pause})
+	return s.pause
+}
+
+// elapsed ends a wait.
+func (m *machine) elapsed() {
+	s, t := &m.service, &m.trial
+	if !s.waiting {
+		return
+	}
+	s.waiting, s.due = false, m.files != unknown
+	// A service may be unable to start without any files. The version then gets tries that cannot reject it.
+	if m.files == fallback && t.Fallback != nil && t.Fallback.Empty && s.pause == pauseMax && m.failures() == 1 {
+		m.checkDue = true
+	}
+}
+
+// stop lets a check and a run finish, and starts no others.
+func (m *machine) stop() { m.stopping = true }
+
+// idle reports whether no check or run is in flight.
+func (m *machine) idle() bool { return !m.checking && !m.service.running }
+
+// failures returns how often the latest version has failed.
+func (m *machine) failures() int {
+	if m.trial.Failure.ID != m.latest.id {
+		return 0
+	}
+	return m.trial.Failure.Count
+}
+
+func (m *machine) secondTryDue() bool {
+	return m.failures() == 1 && m.files == fallback && m.service.result == accepted
+}
+
+func (m *machine) succeeded() bool { return m.files == version && m.service.result == accepted }
+
+// next returns the next action, or nil if the machine needs an event.
+func (m *machine) next() action {
+	if len(m.queue) > 0 {
+		a := m.queue[0]
+		m.queue = m.queue[1:]
+		return a
+	}
+	s, t := &m.service, &m.trial
+	if m.succeeded() {
+		m.good, m.applied = m.installed, new(m.installed.version.Revision)
+		if t.Trial != (export.Trial{}) {
+			*t = trial{}
+			return forget{}
+		}
+	}
+	// A service that starts while no export runs must not meet an untested version.
+	if m.stopping && m.idle() && t.Fallback != nil && m.files != fallback && !t.abandoned {
+		t.abandoned = true
+		return restore{}
+	}
+	if t.restoreDue && !m.checking && !s.waiting && !t.abandoned {
+		return restore{}
+	}
+	if o := m.outcome(); o != nil && !reflect.DeepEqual(o, m.reported) {
+		m.reported = o
+		return report{*o}
+	}
+	switch {
+	case m.stopping:
+	case m.checkDue && !m.checking:
+		m.checkDue, m.checking = false, true
+		return check{m.latest}
+	case s.due && !s.running && !t.restoreDue:
+		s.due, s.running = false, true
+		if m.files == fallback && t.Fallback != nil {
+			return reload{t.Fallback.Revision}
+		}
+		return reload{m.installed.version.Revision}
+	}
+	return nil
+}
+
+// outcome returns what to report, or nil while a version awaits its first run. A change thus costs one report.
+func (m *machine) outcome() *fleet.Outcome {
+	o, t := fleet.Outcome{Version: m.latest.version}, &m.trial
+	switch {
+	case m.refusal != nil: // The run for an earlier version must not hide it.
+		o = *m.refusal
+	case m.failures() > 0 && t.stuck != "":
+		o.State, o.Error = fleet.ReloadFailed, "the command failed: "+t.Failure.Cause+"; so did the revert: "+t.stuck
+	case m.failures() == rejectAfter:
+		o.State, o.Error, o.Reverted = fleet.ReloadFailed, m.rejection(), m.files == fallback
+	case m.failures() > 0:
+		o.State = fleet.Retrying
+		o.Error = "the command failed: " + t.Failure.Cause + "; the host tries again once the command succeeds with the earlier version"
+	case m.succeeded():
+		o.State, o.Version = fleet.Applied, m.installed.version
+	case m.files == version && m.service.result == failed && !m.reverts:
+		o.State, o.Version, o.Error = fleet.ReloadFailed, m.installed.version, "the command failed: "+m.service.cause
+	default:
+		return nil
+	}
+	o.Applied, o.OtherFiles = m.applied, m.otherFiles
+	return &o
+}
+
+func (m *machine) rejection() string {
+	return "the command failed twice: " + m.trial.Failure.Cause + "; " + m.rewrite
+}
+
+func (m *machine) sayRejected(o offer) {
+	m.say("revision %d is rejected and reverted, because %s", o.version.Revision, m.rejection())
+}
+
+func (m *machine) say(format string, args ...any) {
+	m.queue = append(m.queue, say{fmt.Sprintf(format, args...)})
+}
