@@ -28,6 +28,10 @@ const (
 	Offline      State = "offline"       // a watching export has no live report, and has not failed on the version
 )
 
+// Retrying is the state that a host with --revert reports after the first failed reload of a version. It is no failure yet,
+// because the service may only have been down. Pending cannot serve: a 0.8 rollout crashes on one that has an error.
+const Retrying State = "retrying"
+
 func (s State) failed() bool { return s == CheckFailed || s == ReloadFailed }
 
 // Export says where an export runs and what it follows.

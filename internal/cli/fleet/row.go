@@ -69,7 +69,7 @@ func newRow(rep storedReport, p progress) Row {
 	if p == earlier {
 		row.State = Pending
 	}
-	if row.Dead() && !row.State.failed() {
+	if row.Dead() && !row.State.failed() && row.State != Retrying { // A host that has failed once must not be skipped.
 		row.State = Offline
 	}
 	return row
