@@ -13,11 +13,11 @@ import (
 	"github.com/cleatkv/cleat/test/wait"
 )
 
-// relay stands between a client and a server, and can leave one fenced commit without a reply. It hides the other
+// relay stands between a client and a server, and can withhold the acknowledgement of a fenced commit. It hides the other
 // servers, so that the client stays with it.
 type relay struct {
 	url   string
-	fence atomic.Pointer[[]byte] // the header that marks the commit; nil once that has passed
+	fence atomic.Pointer[[]byte] // the header that marks the commit; nil once that is stored
 }
 
 func startRelay(t *testing.T, s *process.Server) *relay {
@@ -33,13 +33,14 @@ func startRelay(t *testing.T, s *process.Server) *relay {
 	return r
 }
 
-// muteCommit delivers the next commit that is fenced by a lock below prefix, and then no more replies on that connection.
+// muteCommit waits for a commit that is fenced by a lock below prefix. From its acknowledgement on, that connection gets no
+// replies. A conflict passes, because a commit that is not stored cannot be repeated wrongly.
 func (r *relay) muteCommit(prefix string) {
 	r.fence.Store(new([]byte("Sequence-Subject: $KV.bank." + prefix)))
 }
 
 func (r *relay) awaitCommit(t *testing.T) {
-	wait.True(t, "a fenced commit passes the relay", func() bool { return r.fence.Load() == nil })
+	wait.True(t, "a fenced commit is stored", func() bool { return r.fence.Load() == nil })
 }
 
 func (r *relay) serve(client net.Conn, target string) {
@@ -48,19 +49,23 @@ func (r *relay) serve(client net.Conn, target string) {
 	if err != nil {
 		return
 	}
-	var muted atomic.Bool
+	var fenced atomic.Bool
 	go func() {
 		defer server.Close()
 		copyEdited(server, client, func(chunk []byte) []byte {
 			if fence := r.fence.Load(); fence != nil && bytes.Contains(chunk, *fence) {
-				muted.Store(true)
-				r.fence.Store(nil)
+				fenced.Store(true)
 			}
 			return chunk
 		})
 	}()
+	muted := false
 	copyEdited(client, server, func(chunk []byte) []byte {
-		if muted.Load() {
+		if !muted && fenced.Load() && bytes.Contains(chunk, []byte(`"count":`)) {
+			muted = true
+			r.fence.Store(nil)
+		}
+		if muted {
 			return nil
 		}
 		return bytes.ReplaceAll(chunk, []byte(`"connect_urls"`), []byte(`"ignored_urls"`))
