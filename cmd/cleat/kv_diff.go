@@ -63,6 +63,7 @@ func changeOf(existed, exists bool) string {
 
 type diffOptions struct {
 	file, dir, pattern string
+	exclude            excludeFlag
 	other              string // the second bucket
 	exitCode           bool
 	at                 kvclient.Moment
@@ -105,6 +106,7 @@ With --format raw or --dir, the second argument is a key, whose value is compare
 	format.Value, format.Usage = diffFormat{&o.input.Format}, format.Usage+", or raw for the value of one key"
 	f.StringVar(&o.file, "file", "", "compare with a `FILE` of keys, - for standard input")
 	f.StringVar(&o.dir, "dir", "", "compare a key that put --dir has stored with `DIRECTORY`")
+	o.exclude.add(cmd)
 	f.StringVar(&o.pattern, "key", ">", "compare only `KEY`, which may contain wildcards")
 	f.BoolVar(&o.exitCode, "exit-code", false, "exit with 1 if there is a difference")
 	addAtFlag(cmd, &o.at)
@@ -123,6 +125,9 @@ func (f diffFormat) Set(name string) error {
 }
 
 func (o *diffOptions) prepare(cmd *cobra.Command, args []string) (err error) {
+	if o.exclude != nil && !cmd.Flags().Changed("dir") {
+		return cli.Usagef("--exclude requires --dir")
+	}
 	if cmd.Flags().Changed("dir") || o.input.Format == export.Raw {
 		return o.prepareOneKey(cmd, args)
 	}
@@ -241,7 +246,7 @@ func (o *diffOptions) compareDir(out *cli.Printer, stored kvdiff.Side) (int, err
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", stored.Name, err)
 	}
-	after, err := archive.Load(o.dir)
+	after, err := archive.Load(o.dir, o.exclude...)
 	if err != nil {
 		return 0, err
 	}
