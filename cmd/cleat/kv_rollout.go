@@ -73,15 +73,16 @@ func newRolloutCommand(k *kvCommand) *cobra.Command {
 includes those that follow a mirror of the bucket; a warning names any that cannot be counted.
 
 An export is "applied" once it has installed the current version and its --exec has succeeded. "check failed" and
-"reload failed" are about the current version too. It is "pending" while its report is about an earlier one.
+"reload failed" are about the current version too. With --revert, it is "retrying" between a first failed reload and its
+second attempt. It is "pending" while its report is about an earlier version.
 
 An export with --watch is "offline" as soon as it stops, or at most ` + fleet.LeaseTTL.String() + ` after it is killed or cut off. A failover of the
 reports' bucket restarts that time. Single exports, those of cleat 0.8 and those without a lease are never offline.
 
 --wait exits with 0 only if there is at least one host, and all have applied the version that was current at its start,
-or a later one; put --wait accepts only its own value. It exits with 1 as soon as a host fails on such a version, even
-if the host will try again, and with 5 if the time runs out. It waits for offline hosts too, unless you pass
---skip-offline. That needs one host that has applied the version, and never skips one that has failed on it.
+or a later one; put --wait accepts only its own value. It exits with 1 as soon as a host fails on such a version. If the
+time runs out, it exits with 1 if a host is still retrying, and otherwise with 5. It waits for offline hosts too, unless
+you pass --skip-offline. That needs one host that has applied the version, and never skips one that has failed on it.
 
 A host is known from its first report on. Use --hosts to expect new ones, or to wait only for some. To remove a retired
 host, delete its reports under its full name, as in: cleat kv del REPORTS 'web1.example.com.*'. A running export
@@ -232,7 +233,7 @@ func (o *rolloutFlags) show(r *clientRun, rows []fleet.Row) {
 // stateText returns a row's state, and what qualifies it.
 func (o *rolloutFlags) stateText(row fleet.Row) string {
 	var remarks []string
-	if row.Reverted && row.State == fleet.ReloadFailed {
+	if row.Reverted && (row.State == fleet.ReloadFailed || row.State == fleet.Retrying) {
 		remarks = append(remarks, "reverted")
 	}
 	if row.Dead() && row.State != fleet.Offline {

@@ -108,6 +108,18 @@ func TestOldFailureBesideAnotherProcessWaitsForItsLease(t *testing.T) {
 	}
 }
 
+func TestRetryingHostFailsOnlyWhenTheTimeIsUp(t *testing.T) {
+	r := Rollout{SkipOffline: true}
+	dead := storedReport{report: report{Export: watching("a"), Outcome: Outcome{State: Retrying}}}
+	rows := []Row{newRow(dead, awaited), {Host: "b", State: Applied}}
+	if final, err := r.verdict(rows, 0, time.Hour); final {
+		t.Errorf("the wait has ended early: %v", err)
+	}
+	if _, err := r.verdict(rows, time.Hour, time.Hour); cli.ExitCode(err) != cli.ExitGeneral {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestHostWithoutALeaseIsNeverOffline(t *testing.T) {
 	s := newSite(t, users)
 	s.put("app.a", "1")

@@ -59,7 +59,7 @@ type Outcome struct {
 	Applied *uint64          `json:"applied"` // the last applied revision; nil if there is none since the export started
 
 	OtherFiles *int `json:"other_files,omitempty"` // files in an --in-place directory that the export did not write; nil if unknown
-	Reverted   bool `json:"reverted,omitempty"`    // with ReloadFailed: the earlier version is back
+	Reverted   bool `json:"reverted,omitempty"`    // with ReloadFailed or Retrying: the earlier version is back
 }
 
 // report is the value of a key in the bucket of reports.

@@ -75,7 +75,7 @@ func newRow(rep storedReport, p progress) Row {
 	return row
 }
 
-// Dead reports whether a watching export has no live report. Its state is then Offline or a failure.
+// Dead reports whether a watching export has no live report. Its state is then Offline, Retrying or a failure.
 func (r Row) Dead() bool { return r.Live != nil && !*r.Live }
 
 // Clones reports whether two rows are about different processes with the same host name and path.

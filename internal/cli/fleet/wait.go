@@ -12,7 +12,7 @@ import (
 )
 
 // Wait returns the last rows, and no error only if there is an export and all that count have applied the version. It
-// ends at the first failure of a host, even one that the host may recover from, and continues through outages.
+// ends at the first failure of a host, and continues through outages. Retrying is a failure only when the time is up.
 func (r *Rollout) Wait(ctx context.Context, limit time.Duration) ([]Row, error) {
 	return r.wait(ctx, limit, func([]Row) error { return nil })
 }
@@ -56,7 +56,7 @@ func (r *Rollout) verdict(rows []Row, waited, limit time.Duration) (final bool, 
 		return !late && waited < LeaseTTL+renewInterval && row.stale &&
 			slices.ContainsFunc(rows, func(other Row) bool { return row.Clones(other) && !other.State.failed() })
 	}
-	failed := HostsWith(rows, func(row Row) bool { return row.State.failed() && !doubtful(row) })
+	failed := HostsWith(rows, func(row Row) bool { return row.State.failed() && !doubtful(row) || late && row.State == Retrying })
 	behind := HostsWith(rows, func(row Row) bool { return row.State != Applied && !row.Skipped })
 	applied := slices.ContainsFunc(rows, func(row Row) bool { return row.State == Applied })
 	unavailable := func(hints []string, format string, args ...any) (bool, error) {
@@ -64,8 +64,11 @@ func (r *Rollout) verdict(rows []Row, waited, limit time.Duration) (final bool, 
 	}
 	switch {
 	case len(failed) > 0:
-		return true, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the change has failed on %s", NameHosts(failed)),
-			Hints: []string{"the log of each export has the details"}}
+		hints := []string{"the log of each export has the details"}
+		if slices.ContainsFunc(rows, func(row Row) bool { return row.State == Retrying }) {
+			hints = append(hints, "a host that is retrying tries the change again once its service reloads: check that the service runs")
+		}
+		return true, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the change has failed on %s", NameHosts(failed)), Hints: hints}
 	case applied && len(behind) == 0 && len(r.returning) == 0:
 		return true, nil
 	case !late:
