@@ -82,6 +82,8 @@ paths:
           description: The value, or the events of a watch, which have no ETag.
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
+            Cleat-Expiry: {$ref: "#/components/headers/Expiry"}
+            Cleat-Remaining: {$ref: "#/components/headers/Remaining"}
           content:
             application/octet-stream: {schema: {type: string, format: binary}}
             text/event-stream: {schema: {$ref: "#/components/schemas/Events"}}
@@ -89,6 +91,8 @@ paths:
           description: The key is still at the revision in If-None-Match.
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
+            Cleat-Expiry: {$ref: "#/components/headers/Expiry"}
+            Cleat-Remaining: {$ref: "#/components/headers/Remaining"}
         "400": {$ref: "#/components/responses/Invalid"}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -344,6 +348,12 @@ components:
       schema: {type: string}
   headers:
     ETag: {description: The revision in double quotes., schema: {type: string, pattern: '^"[0-9]+"$'}}
+    Expiry:
+      description: What ends the key first. It is unknown in a mirror, and if the time of the key's lease cannot be read.
+      schema: {type: string, enum: [key_ttl, bucket_ttl, lease, session, never, unknown]}
+    Remaining:
+      description: The seconds until the key expires, by the server's clock. Absent if Cleat-Expiry is never or unknown.
+      schema: {type: string, pattern: '^[0-9]+\.[0-9]{3}$'}
   responses:
     Written:
       description: The write is committed.

@@ -80,8 +80,8 @@ func (b *bucketFlags) check() error {
 	if b.set.Changed("history") && (b.history < 1 || b.history > jetstream.KeyValueMaxHistory) {
 		return cli.Usagef("invalid --history %d: use 1 to %d", b.history, jetstream.KeyValueMaxHistory)
 	}
-	if b.ttl < 0 || b.markerTTL < 0 {
-		return cli.Usagef("invalid --ttl or --marker-ttl: a TTL cannot be negative; 0 means no expiry")
+	if err := b.checkDurations(); err != nil {
+		return err
 	}
 	if b.storage != "" && !slices.Contains(storages, b.storage) {
 		return cli.Usagef("unknown storage %q: use one of file, memory, rocksdb", b.storage)

@@ -2,21 +2,16 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // lifetimeFlags are the flags of `kv add` and `kv edit` that control when keys expire. They are stored as bucket
@@ -87,64 +82,36 @@ func (l *lifetimeFlags) markerTTL(given time.Duration) time.Duration {
 }
 
 func (k *kvCommand) touchCommand() *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "touch <bucket> <key>",
-		Short: "Restart the TTL of a key",
-		Long: `Restarts the TTL of a key by writing its value again with the same TTL. This creates a revision.
+		Short: "Restart the TTL of a key, or give it another",
+		Long: `Restarts the TTL of a key by writing its value again, with the same TTL or with --ttl. This creates a revision.
 
-A key that has expired or was deleted is not brought back, and a concurrent write is never overwritten.`,
-		Example:           `  cleat kv touch WORKERS w1`,
+A key that has expired or was deleted is not brought back, and a concurrent write is never overwritten.
+A key on a lease stays on it.`,
+		Example: `  cleat kv touch WORKERS w1
+  cleat kv touch SESSIONS abc --ttl 30m`,
 		Args:              cli.Args("<bucket> <key>"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			revision, err := r.touch(ctx, args[0], args[1])
+			revision, err := r.Touch(ctx, args[0], args[1])
 			if err != nil {
-				return kvclient.Explain(err, args[0], args[1])
+				return r.ExplainWrite(ctx, err, args[0], args[1])
 			}
+			r.warnOfExtendedTTL(ctx, args[0])
 			if r.out.Structured() {
 				return r.out.Object(writeRecord{args[0], args[1], &revision, "PUT"})
 			}
 			return nil
 		}),
 	}
-}
-
-func (r *clientRun) touch(ctx context.Context, bucket, key string) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
-	defer cancel()
-	b, err := r.OpenForKey(ctx, bucket, key)
-	if err != nil {
-		return 0, err
+	k.addTTLFlag(cmd, "the key's new TTL; requires a bucket with --marker-ttl")
+	checkTTL := cmd.PreRunE
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		if k.ttl <= 0 && cmd.Flags().Changed("ttl") {
+			return cli.Usagef("invalid --ttl %v: touch cannot remove a TTL; use at least 1s", k.ttl)
+		}
+		return checkTTL(cmd, args)
 	}
-	for {
-		e, err := b.Last(ctx, key)
-		if err != nil {
-			return 0, err
-		}
-		if !e.Exists() {
-			return 0, jetstream.ErrKeyNotFound
-		}
-		if e.Header.Get(jetstream.MsgTTLHeader) == "" && b.Info.Config.MaxAge == 0 {
-			return 0, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s has no TTL to restart", bucket, key),
-				Hints: []string{"a key gets its TTL when it is created: cleat kv create " + cli.Words(bucket, key) + " VALUE --ttl 30s"}}
-		}
-		owned := e.Header.Get(api.HeaderSession) != ""
-		e.Header = touchedHeader(e.Header)
-		if revision, err := b.Write(ctx, e, &e.Revision); !natskv.WrongRevision(err) {
-			if err == nil && owned {
-				r.Warn("key " + key + " is ephemeral and now belongs to this command's connection, so it will be deleted after the command ends")
-			}
-			return revision, err
-		}
-	}
-}
-
-// touchedHeader returns the headers to keep when a value is rewritten to restart its TTL. It drops the headers that
-// applied only to the original write.
-func touchedHeader(stored nats.Header) nats.Header {
-	h := maps.Clone(stored)
-	maps.DeleteFunc(h, func(name string, _ []string) bool {
-		return name != jetstream.MsgTTLHeader && name != api.HeaderLease && (strings.HasPrefix(name, "Nats-") || strings.HasPrefix(name, "Cleat-"))
-	})
-	return h
+	return cmd
 }

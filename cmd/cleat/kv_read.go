@@ -57,7 +57,7 @@ when the bucket was at this revision. The revision must be in the history or in 
 				_, err := r.out.Write(e.Value())
 				return err
 			case r.out.Structured():
-				return r.out.Object(newEntryRecord(e))
+				return r.out.Object(newGetRecord(e))
 			}
 			r.showEntry(e)
 			return nil
@@ -71,9 +71,10 @@ when the bucket was at this revision. The revision must be in the history or in 
 
 // getSeveral shows several keys from one consistent view.
 func (r *clientRun) getSeveral(ctx context.Context, bucket string, keys []string, revision uint64) error {
-	found, err := kvclient.AsOf{Client: r.Client, Bucket: bucket, Revision: revision}.Get(ctx, keys)
+	view := kvclient.AsOf{Client: r.Client, Bucket: bucket, Revision: revision}
+	found, err := view.Get(ctx, keys)
 	if found != nil && r.out.Structured() {
-		return errors.Join(err, r.out.List(project(found, newEntryRecord)))
+		return errors.Join(err, r.out.List(project(view.Timed(ctx, found), newGetRecord)))
 	}
 	for _, e := range found {
 		r.showEntry(e)
@@ -82,16 +83,20 @@ func (r *clientRun) getSeveral(ctx context.Context, bucket string, keys []string
 }
 
 // get reads a key, at a revision if that is not 0.
-func (r *clientRun) get(ctx context.Context, bucket, key string, revision uint64) (jetstream.KeyValueEntry, error) {
+func (r *clientRun) get(ctx context.Context, bucket, key string, revision uint64) (kvclient.TimedEntry, error) {
 	b, err := r.OpenForKey(ctx, bucket, key)
 	if err != nil {
-		return nil, kvclient.Explain(err, bucket, key)
+		return kvclient.TimedEntry{}, kvclient.Explain(err, bucket, key)
+	}
+	if revision == 0 && r.out.Structured() { // Only the records have the remaining time.
+		e, err := r.GetTimed(ctx, b, key)
+		return e, kvclient.Explain(err, bucket, key)
 	}
 	e, err := r.Get(ctx, b, key, revision)
 	if revision == 0 {
-		return e, kvclient.Explain(err, bucket, key)
+		return kvclient.Untimed(e), kvclient.Explain(err, bucket, key)
 	}
-	return e, kvclient.ExplainRevision(err, bucket, key, revision)
+	return kvclient.Untimed(e), kvclient.ExplainRevision(err, bucket, key, revision)
 }
 
 func (r *clientRun) showEntry(e jetstream.KeyValueEntry) {

@@ -3,11 +3,13 @@ package main
 import (
 	"context"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -24,9 +26,30 @@ func (k *kvCommand) addTTLFlag(cmd *cobra.Command, usage string) {
 			return cli.Usagef("invalid --ttl %v: a TTL cannot be negative; 0 means no expiry", k.ttl)
 		case k.ttl > 0 && k.ttl < time.Second:
 			return cli.Usagef("invalid --ttl %v: a key's TTL is at least 1s", k.ttl)
+		case k.ttl > api.DurationMax:
+			return cli.Usagef("invalid --ttl: a key's TTL is at most %dd", api.DurationMax/(24*time.Hour))
 		}
 		return nil
 	}
+}
+
+// checkDurations refuses the durations of `kv add` and `kv edit` that no server accepts.
+func (b *bucketFlags) checkDurations() error {
+	outside := func(d, least, most time.Duration) bool { return d != 0 && (d < least || d > most) }
+	const ages = "use 1s to 3650d, or 0 to turn it off"
+	switch {
+	case b.ttl < 0 || b.markerTTL < 0:
+		return cli.Usagef("invalid --ttl or --marker-ttl: a TTL cannot be negative; 0 means no expiry")
+	case outside(b.ttl, api.MaxAgeMin, math.MaxInt64):
+		return cli.Usagef("invalid --ttl %v: a bucket's TTL is at least %v", b.ttl, api.MaxAgeMin)
+	case outside(b.markerTTL, time.Second, math.MaxInt64):
+		return cli.Usagef("invalid --marker-ttl %v: use at least 1s", b.markerTTL)
+	case outside(b.retain.window, time.Second, api.AgeMax):
+		return cli.Usagef("invalid --retain: " + ages)
+	case outside(b.compactAfter.age, time.Second, api.AgeMax):
+		return cli.Usagef("invalid --compact-after: " + ages)
+	}
+	return nil
 }
 
 // warnOfExtendedTTL warns if a key will not live as long as --ttl says: the bucket has extended the TTL, or has a

@@ -27,6 +27,10 @@ const (
 	MetadataRestoring = "cleat.restoring"
 	restoringParts    = "parts" // its value if there are several
 
+	// MetadataAdopted marks a stream that `cleat adopt` has switched to cleat, and can still roll back. Its value names
+	// the old server.
+	MetadataAdopted = "cleat.adopt.from"
+
 	// MetadataReach of a consumer says who gets what it delivers, if not everybody does: see broker.Reach. The server
 	// sets it.
 	MetadataReach = "cleat.delivers_to"

@@ -18,7 +18,9 @@ const (
 	// retainBytesDefault is the default size limit of the retention window, except on rocksdb. Replicas must agree on
 	// it, so it cannot change without a new cluster format.
 	retainBytesDefault = 1 << 30
-	retainMax          = 10 * 365 * 24 * time.Hour
+
+	// AgeMax bounds MetadataRetain and MetadataCompactAfter.
+	AgeMax = 10 * 365 * 24 * time.Hour
 
 	// ReadAtSubject is the subject prefix of a request that reads a bucket's past state. The stream name and a subject
 	// filter follow it, as in a direct get.
@@ -39,7 +41,7 @@ func parseAge(text string) time.Duration {
 		n, err = strconv.ParseUint(days, 10, 16)
 		d = time.Duration(n) * 24 * time.Hour
 	}
-	if err != nil || d < time.Second || d > retainMax {
+	if err != nil || d < time.Second || d > AgeMax {
 		return 0
 	}
 	return d

@@ -17,11 +17,13 @@ const (
 	descriptionBytesMax = 4096
 	metadataBytesMax    = 128 << 10
 	replicasMax         = 5
-	maxAgeMin           = 100 * time.Millisecond
 	duplicateWindowMin  = 100 * time.Millisecond
 	duplicateWindow     = 2 * time.Minute
 	markerTTLMin        = time.Second
 )
+
+// MaxAgeMin is the shortest TTL of a stream.
+const MaxAgeMin = 100 * time.Millisecond
 
 // SubjectBytesMax bounds a subject in a configuration or a stored message. A backup cannot hold a longer one.
 const SubjectBytesMax = 65535
@@ -193,8 +195,8 @@ func (c *StreamConfig) normalizeLimits(pedantic bool) *Error {
 	if c.MaxAge < 0 {
 		return invalid("max age can not be negative")
 	}
-	if c.MaxAge > 0 && c.MaxAge < maxAgeMin {
-		return invalid("max age needs to be >= %v", maxAgeMin)
+	if c.MaxAge > 0 && c.MaxAge < MaxAgeMin {
+		return invalid("max age needs to be >= %v", MaxAgeMin)
 	}
 	if c.FirstSeq > FirstSeqMax {
 		return invalid("first sequence needs to be <= %d", uint64(FirstSeqMax))

@@ -123,7 +123,7 @@ func (h *Handler) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	switch {
 	case slices.ContainsFunc(h.AllowedOrigins, func(allowed string) bool { return strings.EqualFold(allowed, origin) }):
 		w.Header().Set("Access-Control-Allow-Origin", origin)
-		w.Header().Set("Access-Control-Expose-Headers", "ETag")
+		w.Header().Set("Access-Control-Expose-Headers", "ETag, Cleat-Expiry, Cleat-Remaining")
 	case origin != "", site != "" && site != "none":
 		return failf(http.StatusForbidden, "cross-origin requests are refused; to allow an origin, "+hint)
 	case !h.AuthDemanded() && h.rebound(r):

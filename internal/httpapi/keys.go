@@ -32,7 +32,7 @@ func (c *call) get() error {
 	if err != nil {
 		return err
 	}
-	e, err := c.bucket.Last(c.ctx, c.key)
+	e, remaining, err := c.bucket.LastWithRemaining(c.ctx, c.key)
 	switch {
 	case err != nil:
 		return err
@@ -42,6 +42,7 @@ func (c *call) get() error {
 		return conflict(e)
 	}
 	c.setETag(e.Revision)
+	remaining.SetHeaders(c.w.Header().Set)
 	if p.evaluate(true, e.Revision) == http.StatusNotModified {
 		c.w.WriteHeader(http.StatusNotModified)
 		return nil

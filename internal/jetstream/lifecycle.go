@@ -246,6 +246,7 @@ func newDirect(h *hosted) part {
 	h.gets = direct.New(h.stream, direct.Options{
 		Log: h.log, Account: h.account, Tenant: h.tenant, Ops: &s.ops, Forwarder: s.forwarder,
 		CheckLevel: s.checkLevel, Disabled: h.disabled, CutOff: s.dismiss.Refuses,
+		LeaseTime: func(id string, done func(direct.LeaseTime)) { s.leaseTime(h.stream, id, done) },
 	})
 	return h.gets
 }

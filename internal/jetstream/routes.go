@@ -145,6 +145,7 @@ func leaseRoutes() []route {
 		{subject: "CLEAT.LEASE.REVOKE.*.*", kind: "lease_revoke_response", handle: leaseHandler(leaseCall.revoke), decides: true},
 		{subject: "CLEAT.LEASE.LIST.*", kind: "lease_list_response", handle: leaseHandler(leaseCall.list), decides: true, reads: true},
 		{subject: renewalsRoute + "*", kind: "lease_response", handle: leaseHandler(leaseCall.renewals), decides: true, reads: true, servers: true},
+		{subject: leaseTimeRoute + "*.*", kind: "lease_response", handle: leaseHandler(leaseCall.remaining), decides: true, reads: true, servers: true},
 		{subject: lease.OwnersRoute, kind: "owners_response", handle: (*call).owners, reads: true, servers: true},
 		{subject: lease.PresenceRoute, kind: "presence_response", handle: (*call).presence, reads: true, servers: true},
 	}

@@ -49,6 +49,19 @@ func (b *Bucket) Revision(ctx context.Context, key string, revision uint64) (*En
 type getRequest struct {
 	Seq     uint64 `json:"seq,omitempty"`
 	LastFor string `json:"last_by_subj,omitempty"`
+
+	remaining bool // see api.HeaderExpiry
+	inBody    bool // a direct get does not name the key in its subject
+}
+
+// exchange returns the function that sends the request with its header.
+func (r getRequest) exchange(a API) func(context.Context, string, []byte) (*nats.Msg, error) {
+	if !r.remaining {
+		return a.exchange
+	}
+	return func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
+		return a.roundTrip(ctx, &nats.Msg{Subject: a.Prefix() + subject, Header: nats.Header{api.HeaderExpiry: {"1"}}, Data: body})
+	}
 }
 
 // get reads one entry, which must belong to key unless that is empty.
@@ -68,10 +81,10 @@ var errGetDenied = &Kind{ClassDenied, "the user may not read the key"}
 
 func (b *Bucket) getDirect(ctx context.Context, req getRequest) (*Entry, error) {
 	subject, body := "DIRECT.GET."+b.Info.Config.Name, any(req)
-	if req.LastFor != "" { // Permissions can then name the key.
+	if req.LastFor != "" && !req.inBody { // Permissions can then name the key.
 		subject, body = subject+"."+req.LastFor, nil
 	}
-	m, err := b.js.send(ctx, subject, body, b.js.exchange)
+	m, err := b.js.send(ctx, subject, body, req.exchange(b.js))
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +113,7 @@ func (b *Bucket) DirectEntry(m *nats.Msg) (*Entry, error) {
 
 func (b *Bucket) getStored(ctx context.Context, req getRequest) (_ *Entry, err error) {
 	var reply api.MsgGetResponse
-	if err := b.js.Request(ctx, "STREAM.MSG.GET."+b.Info.Config.Name, req, &reply); err != nil {
+	if err := b.js.call(ctx, "STREAM.MSG.GET."+b.Info.Config.Name, req, &reply, req.exchange(b.js)); err != nil {
 		return nil, err
 	}
 	m := reply.Message

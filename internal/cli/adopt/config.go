@@ -20,7 +20,7 @@ const (
 	metaFenced = "cleat.adopt.fenced"
 	// metaAdopted is the metadata key that marks a stream as switched to cleat, with rollback still possible. Its value
 	// names the old server.
-	metaAdopted = "cleat.adopt.from"
+	metaAdopted = api.MetadataAdopted
 	// metaSwitched is the metadata key that records the last sequence that the old stream had at the switch to cleat.
 	metaSwitched = "cleat.adopt.at"
 	// metaReturning is the metadata key that records the last sequence that the old stream had when the rollback began.

@@ -53,6 +53,8 @@ type Options struct {
 	Disabled func() bool
 	// CutOff reports whether a request must be refused because this server is cut off from the leader. It may be nil.
 	CutOff func(*broker.Msg, *cluster.Stream) bool
+	// LeaseTime asks the stream's leader how long a lease has left. It calls done once, on any goroutine.
+	LeaseTime func(id string, done func(LeaseTime))
 }
 
 // Handler answers the direct gets of one stream. Updated and Stop must not be called concurrently.
@@ -152,7 +154,7 @@ func (d *Handler) subjectForm(m *broker.Msg, bounce func()) {
 			return
 		}
 	}
-	d.read(m, bounce, query{last: subj, noHeaders: noHeaders})
+	d.read(m, bounce, query{last: subj, noHeaders: noHeaders, remaining: AsksRemaining(m.Header)})
 }
 
 // wholeForm serves DIRECT.GET.<stream>, whose JSON body selects the messages.
@@ -174,7 +176,8 @@ func (d *Handler) wholeForm(m *broker.Msg, bounce func()) {
 	case conflicting(req) || conflictingDirect(req), restriction.Keys != nil && (req.Batch > 0 || len(req.MultiLast) > 0):
 		w.status(statusBad)
 	default:
-		d.read(m, bounce, query{request: req, readable: restriction.Keys, noHeaders: req.NoHeaders})
+		remaining := req.LastFor != "" && AsksRemaining(m.Header)
+		d.read(m, bounce, query{request: req, readable: restriction.Keys, noHeaders: req.NoHeaders, remaining: remaining})
 	}
 }
 

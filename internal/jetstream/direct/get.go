@@ -22,6 +22,7 @@ type query struct {
 	last      string             // the subject, in that form
 	readable  *subject.Selection // if not nil, the sender may read only these subjects
 	noHeaders bool
+	remaining bool // it asks for the remaining time of a key's latest entry
 }
 
 // many reports whether the answer is a series of messages.
@@ -50,6 +51,9 @@ type get struct {
 	err    error // of the read index
 	stale  bool  // none is needed
 	retry  bool  // the key's TTL had run out, and the get is repeated after its expiry was decided
+
+	leaseAsked bool      // the get is repeated after the leader was asked about the key's lease
+	lease      LeaseTime // the answer
 
 	inBurst bool // it shares its read index and its job with other gets
 
@@ -160,7 +164,9 @@ func (g *get) finish(out *broker.Batch) {
 			}
 			ok = false
 		}
-		g.one(&msg, ok, err, g.noHeaders)
+		if !g.single(s, &msg, ok, err) {
+			return
+		}
 	case len(g.request.MultiLast) > 0:
 		g.multiLast(s, g.request)
 	case g.request.Batch > 0:
@@ -171,7 +177,9 @@ func (g *get) finish(out *broker.Batch) {
 			g.status("403 " + authz.NotReadable(g.d.stream.Name(), msg.Seq).Description)
 			break
 		}
-		g.one(&msg, ok, err, g.noHeaders)
+		if !g.single(s, &msg, ok, err) {
+			return
+		}
 	}
 	g.release()
 }
