@@ -29,6 +29,7 @@ import (
 // in its working directory. Its argument is a mode:
 //
 //   - operations runs every key/value operation of its library.
+//   - expiry, in Python only, gets and creates a key that has expired.
 //   - declare creates a bucket with the language's name, and the key "secret" in it.
 //   - restricted expects a grant on the keys "cart.>" of that bucket, and on nothing else.
 //   - watch prints the revision of each entry of the bucket "watched", until it is killed. The other modes print TAP.
@@ -134,6 +135,9 @@ func (c client) testGenerated(t *testing.T) {
 		t.Run("without grants", func(t *testing.T) { s.run(t, process.App, "operations") })
 	}
 	s.run(t, "granted", "operations")
+	if c.language == "python" { // On nats-server, its get finds an expired key.
+		s.run(t, "granted", "expiry")
+	}
 	s.run(t, process.App, "declare")
 	s.run(t, "cart", "restricted")
 	t.Run("failover", func(t *testing.T) { s.failover(t, "granted", true) })

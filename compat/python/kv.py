@@ -183,6 +183,21 @@ async def ttls(js: JetStreamContext) -> None:
         await asyncio.sleep(0.1)
 
 
+async def expired_keys_are_missing(js: JetStreamContext) -> None:
+    for direct in (False, True):
+        kv = await bucket(js, history=1, limit_marker_ttl=600, direct=direct)
+        watcher = await kv.watchall()
+        await kv.create("a", b"1", msg_ttl=2)
+        equal(await take(watcher, 3), ["current", "a=1", "a PURGE"])
+        await watcher.stop()
+        with raises(errors.KeyNotFoundError):
+            await kv.get("a")
+        with raises(errors.KeyNotFoundError):
+            await kv.get("a", revision=2)
+        equal(await kv.create("a", b"2"), 3)
+        await js.delete_key_value("compat")
+
+
 async def declare(js: JetStreamContext) -> None:
     kv = await js.create_key_value(bucket="python", history=5)
     await kv.put("secret", b"x")
@@ -234,7 +249,7 @@ async def main(mode: str) -> None:
         ]  # fmt: skip
         await report(js, cases, cleanup=True)
     else:
-        await report(js, [{"declare": declare, "restricted": restricted}[mode]])
+        await report(js, [{"declare": declare, "restricted": restricted, "expiry": expired_keys_are_missing}[mode]])
     await nc.close()
 
 
