@@ -116,6 +116,7 @@ func TestRemainingTimeWithoutLeader(t *testing.T) {
 		c.wantRemaining(b, "a", api.ExpiryLease, leaseTTL-time.Second)
 		c.stop(follower%3 + 1)
 		c.stop((follower+1)%3 + 1)
+		time.Sleep(leaseTTL) // The last leader may have transferred its leadership to the remaining server.
 		c.wantRemaining(b, "a", api.ExpiryUnknown, 0)
 	})
 }
