@@ -3,6 +3,9 @@
 package main
 
 import (
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -51,4 +54,32 @@ func TestExportWarnsOnlyWhenItWrites(t *testing.T) {
 	if strings.Count(s.file("out"), "escaped for a shell") != 1 {
 		t.Errorf("want one warning:\n%s", s.file("out"))
 	}
+}
+
+func TestExportRevertsAFile(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	s.put("k", "good")
+	args := []string{"kv", "export", "B", "k", "--format", "raw", "--file", "live", "--watch", "--debounce", "0s", "--revert",
+		"--exec", `echo "run $CLEAT_REVISION $(cat live)"; test -e fixed || ! grep -q bad live`}
+	export := s.start("out", args...)
+	runs := func(log, want string) {
+		t.Helper()
+		s.until(func() bool {
+			return strings.Join(regexp.MustCompile(`(?m)^run .*`).FindAllString(s.file(log), -1), ", ") == want
+		},
+			func() string { return s.file(log) })
+	}
+	runs("out", "run 1 good")
+	s.until(func() bool { return s.file(".live.cleat/fallback") == "" }, func() string { return s.file("out") })
+	s.put("k", "bad")
+	runs("out", "run 1 good, run 2 bad, run 1 good, run 2 bad, run 1 good")
+	s.await("out", "without --if-changed: cleat kv put B k --file FILE")
+
+	s.check(export.Process.Kill())
+	s.start("restarted", args...)
+	s.await("restarted", "revision 2 is rejected")
+	runs("restarted", "run 1 good")
+	s.check(os.WriteFile(filepath.Join(s.dir, "fixed"), nil, 0o600))
+	s.put("k", "bad")
+	runs("restarted", "run 1 good, run 3 bad")
 }

@@ -9,6 +9,9 @@ import (
 	"slices"
 )
 
+// StateDir is where an export in place keeps its state. It always has the file StateLock.
+const StateDir, StateLock = ".cleat", "lock"
+
 // Source is a directory as Read has found it.
 type Source struct {
 	Tree    Tree
@@ -24,8 +27,8 @@ func Load(dir string, exclude ...Pattern) (Tree, error) {
 	return s.Tree, err
 }
 
-// Read reads a directory without its entries named .git, and without those that a pattern matches. It refuses symbolic
-// links below dir, and special files.
+// Read reads a directory without its entries named .git, the state of an export, and what a pattern matches. It refuses
+// symbolic links below dir, and special files.
 func Read(dir string, exclude []Pattern) (Source, error) {
 	if info, err := os.Stat(dir); err != nil {
 		return Source{}, err
@@ -41,6 +44,8 @@ func Read(dir string, exclude []Pattern) (Source, error) {
 			if name != ".git" {
 				s.repositories = append(s.repositories, path.Dir(name))
 			}
+			return fs.SkipDir
+		case name == StateDir && isState(local):
 			return fs.SkipDir
 		case slices.ContainsFunc(exclude, func(p Pattern) bool { return p.matches(name, info.IsDir()) }):
 			return fs.SkipDir
@@ -62,6 +67,11 @@ func Read(dir string, exclude []Pattern) (Source, error) {
 		return b.add(name, kind, f)
 	})
 	return s, err
+}
+
+func isState(dir string) bool {
+	_, err := os.Lstat(filepath.Join(dir, StateLock))
+	return err == nil
 }
 
 // linkError refuses a symbolic link. Kubernetes mounts a volume as links into ..data, and those cannot be replaced.

@@ -74,21 +74,26 @@ func (s *site) refuses(tree archive.Tree, want error) {
 	}
 }
 
+func randomTree(random *rand.Rand) archive.Tree {
+	tree := archive.Tree{}
+	for _, name := range []string{"a", "a/b", "a/b/c", "имя"} {
+		kinds := []archive.Kind{"", archive.File, archive.Executable, archive.Directory, archive.Directory}
+		e, parent := archive.Entry{Kind: kinds[random.IntN(len(kinds))]}, filepath.Dir(name)
+		if e.Kind != archive.Directory {
+			e.Data = fmt.Append(nil, random.IntN(2))
+		}
+		if e.Kind != "" && (parent == "." || tree[parent].Kind == archive.Directory) {
+			tree[name] = e
+		}
+	}
+	return tree
+}
+
 func TestDirectoryFollowsAnySequenceOfTrees(t *testing.T) {
 	s, random := newSite(t), rand.New(rand.NewPCG(1, 2))
 	var last archive.Tree
 	for range effort.Pick(8, 100) {
-		tree := archive.Tree{}
-		for _, name := range []string{"a", "a/b", "a/b/c", "имя"} {
-			kinds := []archive.Kind{"", archive.File, archive.Executable, archive.Directory, archive.Directory}
-			e, parent := archive.Entry{Kind: kinds[random.IntN(len(kinds))]}, filepath.Dir(name)
-			if e.Kind != archive.Directory {
-				e.Data = fmt.Append(nil, random.IntN(2))
-			}
-			if e.Kind != "" && (parent == "." || tree[parent].Kind == archive.Directory) {
-				tree[name] = e
-			}
-		}
+		tree := randomTree(random)
 		s.deliver(tree, last == nil || !maps.EqualFunc(last, tree, archive.Entry.Equal))
 		s.deliver(tree, false)
 		last = tree

@@ -304,6 +304,9 @@ func (m merger) grant(current, name string, e entry, parent fs.FileInfo) error {
 		}
 		_, _ = f.Chown(-1, e.Access.GID), f.Chown(e.Access.UID, -1) // Any loss has had its warning, on the way here.
 	}
+	if info, err := f.Stat(); err == nil && info.Mode()&^fs.ModeDir == mode&^fs.ModeDir {
+		return nil // A user outside the group would clear the setgid bit that a directory has inherited.
+	}
 	return f.Chmod(mode)
 }
 

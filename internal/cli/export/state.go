@@ -12,22 +12,24 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/cleatkv/cleat/internal/cli/archive"
 )
 
 // innerState is the state directory of an export in place. A service that loads the whole tree meets it, so anyone may
 // enter it, and its files are private and have no extensions.
 const (
-	innerState = ".cleat"
+	innerState = archive.StateDir
 	stateMode  = 0o755
 )
 
 // The files of a state directory.
 const (
-	lockFile     = "lock"     // locked during an export
-	namesFile    = "names"    // what exports have written, and may therefore delete
-	pendingFile  = "pending"  // the layout of an unfinished change in place
-	fallbackFile = "fallback" // see Trial
-	failureFile  = "failure"  // see Trial
+	lockFile     = archive.StateLock // locked during an export
+	namesFile    = "names"           // what exports have written, and may therefore delete
+	pendingFile  = "pending"         // the layout of an unfinished change in place
+	fallbackFile = "fallback"        // see Trial
+	failureFile  = "failure"         // see Trial
 )
 
 // stateBeside returns the state directory of a file, or of a directory that is exchanged.
@@ -65,10 +67,13 @@ func createState(path string) (state, error) {
 	}
 	syncDirectory(filepath.Dir(path))
 	s, err := openState(path)
-	if err == nil {
-		_ = s.Chmod(".", stateMode) // This undoes the umask. Some file systems have no modes.
+	if err != nil {
+		return s, err
 	}
-	return s, err
+	if info, err := s.Stat("."); err == nil && info.Mode().Perm() != stateMode {
+		_ = s.Chmod(".", stateMode|info.Mode()&fs.ModeSetgid) // This undoes the umask. Some file systems have no modes.
+	}
+	return s, nil
 }
 
 // write replaces a file durably.
