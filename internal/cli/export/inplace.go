@@ -274,6 +274,10 @@ func (m merger) place(name, staged string, e entry) error {
 		if err := m.root.Mkdir(name, modeOf(e.Kind, parent).Perm()); err != nil {
 			return err
 		}
+		made, err := m.root.Lstat(name)
+		if err == nil && e.Access == nil && os.Geteuid() != 0 && made.Mode()&fs.ModeSetgid != 0 && made.Mode() == parent.Mode() {
+			return nil // It has inherited its group. Any change by a user outside that group would clear the setgid bit.
+		}
 		return m.grant(name, name, e, parent)
 	}
 	if err := m.grant(staged, name, e, parent); err != nil {
@@ -303,9 +307,6 @@ func (m merger) grant(current, name string, e entry, parent fs.FileInfo) error {
 			mode = mode.Perm()
 		}
 		_, _ = f.Chown(-1, e.Access.GID), f.Chown(e.Access.UID, -1) // Any loss has had its warning, on the way here.
-	}
-	if info, err := f.Stat(); err == nil && info.Mode()&^fs.ModeDir == mode&^fs.ModeDir {
-		return nil // A user outside the group would clear the setgid bit that a directory has inherited.
 	}
 	return f.Chmod(mode)
 }
