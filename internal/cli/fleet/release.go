@@ -122,7 +122,8 @@ func (p *Release) nextWrite(ctx context.Context) (e *natskv.Entry, err error) {
 	defer cancel()
 	for e == nil || e.Revision <= p.newest {
 		if p.watcher == nil {
-			if p.watcher, err = p.origin.Watch(ctx, natskv.WatchOptions{Filter: p.rollout.Filter, From: p.newest + 1}); err != nil {
+			p.watcher, err = p.origin.Watch(ctx, natskv.WatchOptions{Filter: p.rollout.Filter, From: p.newest + 1})
+			if err != nil {
 				return nil, err
 			}
 		}

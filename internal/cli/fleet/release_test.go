@@ -58,8 +58,9 @@ func TestReleaseDistrustsARevisionThatItHasMissed(t *testing.T) {
 	_, version, err := s.VersionedEntries(s.ctx, "B", "app.a", kvclient.WatchOptions{})
 	s.must(err)
 	s.store(report{Export: Export{Host: "a", Bucket: "B", Keys: "app.a"}, Outcome: Outcome{State: Applied, Version: version}})
+	s.must(s.Request(s.ctx, "STREAM.PURGE.KV_B", nil, nil)) // A new watch cannot replay that revision.
 	s.put("app.a", "1")
-	if _, err := p.Wait(s.ctx, []byte("1"), revision, 0); err == nil {
-		t.Error("a host with another value is done")
+	if _, err := p.Wait(s.ctx, []byte("1"), revision, 0); cli.ExitCode(err) != cli.ExitUnavailable {
+		t.Errorf("a host has another value, but: %v", err)
 	}
 }

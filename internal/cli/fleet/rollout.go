@@ -191,9 +191,10 @@ func (s *start) progress(rep storedReport) progress {
 	}
 	// The revision tells a host that has seen a key come and go from one that has missed both. It may be higher than the
 	// bucket's, whose markers are compacted.
-	switch i := slices.IndexFunc(s.versions[v.Filter], func(known kvclient.Version) bool {
+	i := slices.IndexFunc(s.versions[v.Filter], func(known kvclient.Version) bool {
 		return v.Digest == known.Digest && v.Revision >= known.Revision
-	}); {
+	})
+	switch {
 	case i < 0:
 		return earlier
 	case i > 0, newer:

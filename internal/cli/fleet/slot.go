@@ -33,9 +33,10 @@ func (s *slot) write(ctx context.Context, b *natskv.Bucket, value []byte, header
 		if conflicts == conflictsMax {
 			return errContended
 		}
-		if s.revision, err = b.ProbeRevision(ctx, s.key); err != nil {
+		if revision, err = b.ProbeRevision(ctx, s.key); err != nil {
 			return err
 		}
+		s.revision = revision
 	}
 }
 
