@@ -26,6 +26,7 @@ type driver interface {
 	list(values bool) (int, error)
 	probe(server int) (probe, error)
 	coordinator(ctx context.Context, server int) (coordinator, error)
+	swapper(client int) (s swapper, disconnect func(), err error)
 	// consumers counts the bucket's consumers, or the watchers on the busiest etcd server.
 	consumers() (float64, error)
 	close()
@@ -45,7 +46,9 @@ type operation int
 const (
 	opPut operation = iota
 	opGet
-	opLoad // put every key once
+	opLoad            // put every key once
+	opIncrement       // cleat's request, on one key
+	opStreamIncrement // a message to a counter stream
 )
 
 // loopSpec describes a closed loop: conns connections, each with window requests in flight.

@@ -110,9 +110,12 @@ func (l *natsLoop) next(c *loopClient, slot int) {
 func (l *natsLoop) send(c *loopClient, slot, key int) {
 	l.inFlight++
 	c.requests[slot] = request{nanos(), key}
-	if l.spec.op == opGet {
+	switch l.spec.op {
+	case opGet:
 		c.publish("$JS.API.DIRECT.GET.KV_"+bucket+".", key, 0, slot, nil)
-	} else {
+	case opIncrement, opStreamIncrement:
+		c.increment(l.spec.op, slot)
+	default:
 		c.publish("", key, l.spec.buckets, slot, c.random.value(l.spec.size))
 	}
 }

@@ -134,6 +134,10 @@ var waysIn = []*wayIn{
 		name: lockWay, covers: []string{"KindLockAcquire", "KindSafeAcquire"}, send: sendByLock, bucket: true,
 		exempt: exemptions(ofBatches, guardPayload, smallLock, guardMessageSize, smallLock),
 	},
+	{
+		name: incrementWay, covers: []string{"KindIncrement"}, send: sendByIncrement, bucket: true,
+		exempt: exemptions(ofBatches, guardPayload, smallNumber, guardMessageSize, smallNumber),
+	},
 }
 
 // post publishes as the user, without waiting for an answer that a denied user would never get.

@@ -166,6 +166,7 @@ var extensionOperations = []struct {
 		b.expect(t, "lock", "b")
 		ask("RELEASE", ".lock", `{"id":"b"}`, nil)
 	}},
+	{"increment", incrementsOverRoute},
 	{"range and delete by filter", func(t *testing.T, b extendedBucket) {
 		for _, key := range []string{"range.c", "range.tmp.b", "range.a", "range.tmp.a"} {
 			b.put(t, key, "v")

@@ -56,7 +56,7 @@ const adminKey = "admin"
 // minimalPermissions returns exactly what the matrix needs on one bucket.
 func minimalPermissions(api, put, bucket string) string {
 	allow := []string{put + "$KV." + bucket + ".>", "$JS.FC.KV_" + bucket + ".>", api + ".CLEAT.LEASE.*." + bucket, api + ".CLEAT.LEASE.*." + bucket + ".*",
-		api + ".CLEAT.LOCK.*." + bucket, api + ".CLEAT.LOCK.*." + bucket + ".>"}
+		api + ".CLEAT.LOCK.*." + bucket, api + ".CLEAT.LOCK.*." + bucket + ".>", api + ".CLEAT.INCR." + bucket + ".>"}
 	for _, s := range []string{
 		"STREAM.INFO.%s", "STREAM.PURGE.%s", "DIRECT.GET.%s", "DIRECT.GET.%s.>", "CONSUMER.CREATE.%s.>", "CONSUMER.DELETE.%s.*",
 		"CLEAT.RANGE.%s.>", "CLEAT.DELETE.%s.>",

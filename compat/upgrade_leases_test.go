@@ -67,6 +67,9 @@ func TestRollingUpgradeWithLeases(t *testing.T) {
 			b.origin, err = admin.KeyValue(testContext(t), name)
 			must(t, err)
 			for _, op := range extensionOperations {
+				if op.name == "increment" { // See TestHeldUpgradeWithIncrements.
+					continue
+				}
 				// An old server neither checks the user of a lease nor keeps locks.
 				if op.name != "lease of another user" && op.name != "lock" || hadLocks || step == len(servers)-1 {
 					t.Run(fmt.Sprintf("%d upgraded/n%d/%s", step+1, i, op.name), func(t *testing.T) { op.run(t, b) })

@@ -14,10 +14,13 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// incrementRoute is never forwarded as a request. The client's server proposes it on the client's goroutine, like a put.
-func incrementRoute() route {
-	return route{subject: api.IncrementSubject + "*.>", kind: "key_increment_response", decides: true, secret: true, values: true,
-		handle: func(c *call) { incrementCall{c}.serve() }}
+// incrementRoutes are never forwarded as requests. The client's server proposes an increment on the client's goroutine,
+// like a put.
+func incrementRoutes() []route {
+	return []route{{
+		subject: api.IncrementSubject + "*.>", kind: "key_increment_response", handle: func(c *call) { incrementCall{c}.serve() },
+		decides: true, secret: true, values: true,
+	}}
 }
 
 // putOnlyHeaders would change the meaning of a put. Ignoring one could make a client believe that a retry is safe.

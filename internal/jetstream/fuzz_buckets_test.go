@@ -94,6 +94,8 @@ func (f *fuzzer) bucketStep(name string, cfg *api.StreamConfig) {
 		f.ask(oneOf(f.inputs, "CLEAT.LEASE.RENEW", "CLEAT.LEASE.REVOKE"), bucket+"."+f.lease(name), nil)
 	case n < 13:
 		f.ask("CLEAT.LEASE.LIST", bucket, fuzzed[api.LeaseListRequest](f, name))
+	case n < 14:
+		f.ask("CLEAT.INCR", bucket+"."+oneOf(f.inputs, "n", "a", "a.b", "*"), fuzzed[api.IncrementRequest](f, name))
 	case n < 15:
 		f.ask("CLEAT.RANGE", keys, fuzzed[api.RangeRequest](f, name))
 	case n < 17:

@@ -21,6 +21,8 @@ func (c *call) refusedInIsolation(m *broker.Msg) bool {
 			cs = c.svc.cluster.Stream(c.account.broker.Name(), c.tokens[i])
 		} else if strings.HasPrefix(c.route.subject, "CLEAT.LEASE.") || strings.HasPrefix(c.route.subject, api.LockSubject) {
 			cs = c.svc.cluster.Stream(c.account.broker.Name(), kv.StreamName(c.tokens[3]))
+		} else if strings.HasPrefix(c.route.subject, api.IncrementSubject) {
+			cs = c.svc.cluster.Stream(c.account.broker.Name(), kv.StreamName(c.tokens[2]))
 		}
 	}
 	if !c.svc.dismiss.Refuses(m, cs) {

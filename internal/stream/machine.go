@@ -319,7 +319,10 @@ func (s *Stream) prefetch(tx storage.Tx, commands [][]byte) {
 	clear(subjects)
 }
 
-func isPublish(command []byte) bool { return len(command) > 0 && Kind(command[0]) == KindPublish }
+// isPublish reports whether a command is encoded as one message, and stores it.
+func isPublish(command []byte) bool {
+	return len(command) > 0 && (Kind(command[0]) == KindPublish || Kind(command[0]) == KindIncrement)
+}
 
 // TakeFrozen gives the state that a Compare command had it hold on to last, once, for the caller to release; its
 // Frozen is nil if there is none. Owner only.

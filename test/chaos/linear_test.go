@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -29,7 +30,7 @@ var (
 
 // One operation on one key, as its client saw it.
 type input struct {
-	op       string // put, update, get
+	op       string // put, update, incr, get
 	key      string
 	value    string
 	expected uint64 // of update
@@ -37,7 +38,7 @@ type input struct {
 
 type output struct {
 	unknown  bool // may or may not have happened
-	refused  bool // did not happen: a lost compare-and-set
+	refused  bool // did not happen: a lost compare-and-set, or the increment of a text
 	value    string
 	revision uint64 // 0 of a get: no such key
 }
@@ -88,6 +89,8 @@ func step(s state, in input, out output) (bool, state) {
 			return true, state{value: in.value, floor: max(s.revision, s.floor), open: true}
 		}
 		return out.revision > max(s.revision, s.floor), state{value: in.value, revision: out.revision}
+	case "incr":
+		return s.increment(out)
 	default: // update
 		if out.refused {
 			return s.open || s.revision != in.expected, s
@@ -153,7 +156,7 @@ func (h *history) staleSince(moment int64) bool {
 	return false
 }
 
-// TestLinearizableWithNATSClient puts, updates and gets through official clients on every server of
+// TestLinearizableWithNATSClient puts, updates, increments and gets through official clients on every server of
 // three while servers are killed, stopped and cut off, and demands that all that the clients saw is one
 // order of operations.
 func TestLinearizableWithNATSClient(t *testing.T) {
@@ -336,6 +339,7 @@ func untilAcked(acked *atomic.Int64, limit time.Duration) time.Duration {
 type client struct {
 	t      *testing.T
 	server *process.Server
+	nc     *nats.Conn
 	h      *history
 	ids    *atomic.Int64
 	acked  *atomic.Int64
@@ -353,7 +357,7 @@ func (c *client) run(ctx context.Context) {
 	}
 	defer nc.Close()
 	js, _ := jetstream.New(nc, jetstream.WithDefaultTimeout(2*time.Second))
-	c.known = map[string]uint64{}
+	c.nc, c.known = nc, map[string]uint64{}
 	c.id = int(c.ids.Add(1))
 	var kv jetstream.KeyValue
 	for ctx.Err() == nil {
@@ -368,8 +372,13 @@ func (c *client) run(ctx context.Context) {
 }
 
 func (c *client) operation(kv jetstream.KeyValue) {
-	in := input{key: fmt.Sprint("k", c.random.Intn(10)), value: fmt.Sprint(c.ids.Load(), ".", c.random.Int63())}
-	switch r := c.random.Intn(10); {
+	in := input{key: fmt.Sprint("k", c.random.Intn(10)), value: fmt.Sprint(c.random.Int63n(1 << 62))}
+	if c.random.Intn(4) == 0 {
+		in.value += " is no number"
+	}
+	switch r := c.random.Intn(12); {
+	case r >= 10:
+		in.op, in.value = "incr", ""
 	case r < 5:
 		in.op, in.value = "get", ""
 	case r < 8:
@@ -408,19 +417,21 @@ func (c *client) do(ctx context.Context, kv jetstream.KeyValue, in input) (out o
 		if errors.Is(err, jetstream.ErrKeyNotFound) {
 			return output{}, true
 		}
+	case "incr":
+		out, err = c.increment(ctx, in.key)
 	case "put":
 		out.revision, err = kv.Put(ctx, in.key, []byte(in.value))
 	default:
 		out.revision, err = kv.Update(ctx, in.key, []byte(in.value), in.expected)
 	}
-	var api *jetstream.APIError
+	var reply *jetstream.APIError
 	switch {
 	case err == nil:
 		c.acked.Add(1)
 		return out, true
-	case errors.As(err, &api) && api.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence:
+	case errors.As(err, &reply) && (reply.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence || uint16(reply.ErrorCode) == api.ErrNotInteger.ErrCode):
 		return output{refused: true}, true
-	case errors.As(err, &api), errors.Is(err, jetstream.ErrNoStreamResponse):
+	case errors.As(err, &reply), errors.Is(err, jetstream.ErrNoStreamResponse):
 		return output{}, false
 	}
 	return output{unknown: true}, true

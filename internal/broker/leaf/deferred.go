@@ -7,7 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // A request to this cluster's JetStream domain can arrive before this server knows the stream or consumer, if another
@@ -31,9 +33,12 @@ type deferredMsg struct {
 	deadline time.Time
 }
 
-// orderKey groups the messages that must stay in order. Subjects of one bucket or object store share a key, and any
-// other subject is its own key.
+// orderKey groups the messages that must stay in order. Subjects of one bucket or object store share a key, and so do
+// the bucket's increments. Any other subject is its own key.
 func orderKey(subj string) string {
+	if rest, ok := strings.CutPrefix(subj, api.Prefix+api.IncrementSubject); ok {
+		return "$KV." + subject.Token(rest, 1)
+	}
 	for _, prefix := range [...]string{"$KV.", "$OBJ."} {
 		if rest, ok := strings.CutPrefix(subj, prefix); ok {
 			bucket, _, _ := strings.Cut(rest, ".")

@@ -132,6 +132,22 @@ func TestTakeover(t *testing.T) {
 	stored.expect(t, "orders new")
 }
 
+// The server listens for increments before it knows their bucket.
+func TestIncrementsStayBehindDeferredWrites(t *testing.T) {
+	hub := open(t, "hub", nil)
+	hub.a.Alias([]broker.Mapping{
+		{Source: "$JS.hub.API.$KV.>", To: []broker.Destination{{Subject: "$KV.>", Weight: 100}}},
+		{Source: "$JS.hub.API.CLEAT.>", To: []broker.Destination{{Subject: "$JS.API.CLEAT.>", Weight: 100}}},
+	})
+	increments, l := store(hub.a, "$JS.API.CLEAT.INCR.>"), dialRaw(t, hub, "")
+	l.send("LMSG $JS.hub.API.$KV.b.k inbox 1\r\n5")
+	l.send("LMSG $JS.hub.API.CLEAT.INCR.b.k inbox 2\r\n{}")
+	l.send("LMSG $JS.hub.API.CLEAT.INCR.other.k inbox 2\r\n{}")
+	l.sync()
+	store(hub.a, "$KV.b.>")
+	increments.expect(t, "$JS.API.CLEAT.INCR.other.k {}", "$JS.API.CLEAT.INCR.b.k {}")
+}
+
 // Writes that wait for a bucket to appear are not overtaken by later ones.
 func TestDeferredWritesStayInOrder(t *testing.T) {
 	hub := open(t, "hub", nil)

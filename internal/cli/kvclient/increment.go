@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
@@ -16,4 +17,18 @@ func (w *Writer) Increment(ctx context.Context, key string, amount int64) (natsk
 		c.Warn("key " + key + " no longer belongs to the connection that wrote it, because the increment fell back to a put")
 	}
 	return counted, err
+}
+
+// ExplainIncrement is ExplainWrite for an increment.
+func (c Client) ExplainIncrement(ctx context.Context, err error, bucket, key string) error {
+	explained := c.ExplainWrite(ctx, err, bucket, key)
+	switch {
+	case natskv.HasCode(err, api.ErrNotInteger.ErrCode, api.ErrIncrementOverflow.ErrCode):
+		return cli.WithHints(explained, "nothing was changed; show the value: cleat kv get "+cli.Words(bucket, key))
+	case natskv.HasCode(err, api.ErrIncrementOfLock.ErrCode):
+		return cli.WithHints(explained, "nothing was changed; give the counter a key of its own")
+	case !natskv.NoEffect(err):
+		return cli.WithHints(explained, "running it again may count twice; show the value: cleat kv get "+cli.Words(bucket, key))
+	}
+	return explained
 }

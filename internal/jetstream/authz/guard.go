@@ -27,7 +27,8 @@ func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.
 	name := subj
 	switch {
 	case by.grants == nil:
-		if !strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix) {
+		// A hub may serve even an increment without a domain, if default_js_domain is empty.
+		if !strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix) && !strings.HasPrefix(subj, api.Prefix+api.IncrementSubject) {
 			return v
 		}
 	case strings.HasPrefix(subj, "$KV."):

@@ -1,0 +1,187 @@
+package clusters
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// In some runs, clients increment one key through every server. No two replies may have the same value, the values must
+// follow real time and the revisions, and the final value must lie between the confirmed increments and those plus the
+// unknown ones. The clients also send an increment between two puts without waiting, which must keep their order.
+
+const incrementers, counterKey = 4, "counter"
+
+func init() {
+	actors["counters"] = (*actor).counters
+	companions = append(companions, "counters")
+}
+
+func TestCounters(t *testing.T) {
+	defer func(faults string) { *only = faults }(*only)
+	*only = "counters crashes links"
+	for seed := range uint64(2) {
+		script(t, 1+seed, 3, func(t *testing.T, w *world) {
+			w.harm(*span)
+			w.resting.Store(true)
+			w.heal()
+			w.done.Store(true)
+			w.watching.Wait()
+			t.Logf("%d increments, %d confirmed", w.asked.Load(), w.answered.Load())
+			if !w.over() && w.answered.Load() == 0 {
+				t.Error("no increment was confirmed")
+			}
+		})
+	}
+}
+
+// tally is what the clients were told about the counter.
+type tally struct {
+	mu        sync.Mutex
+	confirmed []increment
+	highest   int64 // of the confirmed values
+	unknown   int64
+}
+
+type increment struct {
+	api.IncrementResponse
+	floor int64 // the highest value that was confirmed before it was sent
+}
+
+// counters runs the clients, and disturbs their bucket until the faults end. The seeds of "make test" leave that to
+// TestCounters, unless -faults asks for it.
+func (a *actor) counters() {
+	w := a.w
+	if *only == "" && (w.seed <= 200 || slices.Contains(failed, w.seed)) {
+		return
+	}
+	l, t := a.newLocking("counters"), new(tally)
+	if l == nil {
+		return
+	}
+	var clients sync.WaitGroup
+	for i := range incrementers {
+		c := &contender{w: w, l: l, name: fmt.Sprint("n", i+1), random: rand.New(rand.NewPCG(w.seed, 2800+uint64(i)))}
+		clients.Go(func() {
+			for n := 0; c.active(); n++ {
+				time.Sleep(time.Duration(c.random.Int64N(int64(2 * pause))))
+				c.move()
+				if n%4 == 3 {
+					c.incrementBetweenPuts(fmt.Sprint(c.name, "-", n))
+				} else {
+					c.increment(t)
+				}
+			}
+		})
+	}
+	w.watching.Go(func() {
+		for clients.Wait(); !w.done.Load(); {
+			time.Sleep(time.Second)
+		}
+		w.judgeTally(l, t)
+	})
+	for a.pause(12 * time.Second); time.Now().Before(a.end) && !w.over(); a.pause(24 * time.Second) {
+		a.elect(l)
+	}
+}
+
+func incrementSubject(l *locking, key string) string {
+	return api.Prefix + api.IncrementSubject + l.Name + "." + key
+}
+
+// counted decodes the reply to an increment.
+func counted(m *message, err error) (r api.IncrementResponse, _ error) {
+	if err == nil {
+		_, err = m.result()
+	}
+	if err == nil {
+		err = json.Unmarshal(m.data, &r)
+	}
+	return r, err
+}
+
+func (c *contender) increment(t *tally) {
+	t.mu.Lock()
+	floor := t.highest
+	t.mu.Unlock()
+	c.w.asked.Add(1)
+	r, err := counted(c.home.request(incrementSubject(c.l, counterKey), "", nil))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case err == nil:
+		c.w.answered.Add(1)
+		t.confirmed, t.highest = append(t.confirmed, increment{r, floor}), max(t.highest, r.Value)
+	case !errors.Is(err, errRefused):
+		t.unknown++
+	}
+}
+
+// incrementBetweenPuts pipelines three writes to a new key.
+func (c *contender) incrementBetweenPuts(key string) {
+	server := c.home.now()
+	if server == nil {
+		return
+	}
+	first := server.send(kv.Subject(c.l.Name, key), "", []byte("100"))
+	second := server.send(incrementSubject(c.l, key), "", nil)
+	third := server.send(kv.Subject(c.l.Name, key), "", []byte("200"))
+	m, putErr := first()
+	if putErr == nil {
+		_, putErr = m.result()
+	}
+	r, err := counted(second())
+	_, _ = third() // The increment's value shows whether this put overtook it.
+	if err == nil && r.Value != 101 && (r.Value != 1 || putErr == nil) {
+		c.w.violated(fmt.Errorf("%s: an increment between puts of 100 (%v) and 200 returned %d", c.l.Name, putErr, r.Value))
+	}
+}
+
+func (w *world) judgeTally(l *locking, t *tally) {
+	var final int64
+	if !w.within(healTime, "the counter is read", func() error {
+		m, err := w.hosts[0].request("$JS.API.DIRECT.GET."+kv.StreamName(l.Name)+"."+kv.Subject(l.Name, counterKey), "", nil)
+		if err == nil && m.status == "" {
+			final, err = strconv.ParseInt(string(m.data), 10, 64)
+		} else if err == nil && m.status[:3] != "404" {
+			err = errors.New(m.status)
+		}
+		return err
+	}) {
+		return
+	}
+	if err := t.judge(final); err != nil {
+		w.violated(fmt.Errorf("%s: %w", l.Name, err))
+	}
+	w.within(healTime, "all replicas of "+l.Name+" hold the same", (&world{hosts: w.hosts, buckets: []*bucket{l.bucket}}).equal)
+}
+
+func (t *tally) judge(final int64) error {
+	slices.SortFunc(t.confirmed, func(a, b increment) int { return cmp.Compare(a.Value, b.Value) })
+	var before increment
+	for _, one := range t.confirmed {
+		switch {
+		case one.Value == before.Value:
+			return fmt.Errorf("the increments at revisions %d and %d both returned %d", before.Revision, one.Revision, one.Value)
+		case one.Revision <= before.Revision:
+			return fmt.Errorf("%d has revision %d, and %d has revision %d", before.Value, before.Revision, one.Value, one.Revision)
+		case one.Value <= one.floor:
+			return fmt.Errorf("an increment returned %d after %d was confirmed", one.Value, one.floor)
+		}
+		before = one
+	}
+	if n := int64(len(t.confirmed)); final < max(n, before.Value) || final > n+t.unknown {
+		return fmt.Errorf("the counter is %d after %d confirmed increments up to %d, and %d unknown ones", final, n, before.Value, t.unknown)
+	}
+	return nil
+}
