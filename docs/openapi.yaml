@@ -144,6 +144,48 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         "504": {$ref: "#/components/responses/Unknown"}
         "507": {$ref: "#/components/responses/Full"}
+  /v1/incr/{bucket}/{key}:
+    parameters:
+      - $ref: "#/components/parameters/bucket"
+      - {name: key, in: path, required: true, description: Slashes may be literal or percent-encoded., schema: {type: string}}
+      - $ref: "#/components/parameters/inbox"
+    post:
+      operationId: incrementKey
+      summary: Add to the decimal integer in a key
+      description: A missing, deleted or expired key counts as 0. The request has no body. The user must be allowed to read and write the key.
+      parameters:
+        - {name: amount, in: query, schema: {type: integer, format: int64, default: 1}}
+        - name: ttl
+          in: query
+          description: The key's TTL in whole seconds, as a number or a duration. Without it, the key's own TTL restarts.
+          schema: {type: string, example: 2m}
+        - $ref: "#/components/parameters/message"
+      responses:
+        "200":
+          description: The increment is committed.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [key, revision, value]
+                properties:
+                  key: {type: string}
+                  revision: {type: integer, format: int64, minimum: 1}
+                  value: {type: integer, format: int64}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "409":
+          description: The value is no 64-bit integer, the result would overflow, or the key belongs to a lock. Nothing changed.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Error"}}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+        "507": {$ref: "#/components/responses/Full"}
   /v1/txn/{bucket}:
     parameters:
       - $ref: "#/components/parameters/bucket"

@@ -28,7 +28,7 @@ A bucket maps keys to values. It can also keep a history of each key's earlier v
 	cmd.AddCommand(
 		k.addCommand(), k.editCommand(), k.infoCommand(), k.compactCommand(),
 		k.backupCommand(), k.restoreCommand(),
-		k.putCommand(), k.createCommand(), k.updateCommand(), k.touchCommand(),
+		k.putCommand(), k.createCommand(), k.updateCommand(), k.incrCommand(), k.touchCommand(),
 		k.getCommand(), k.ttlCommand(), k.historyCommand(), k.revertCommand(),
 		k.delCommand(), k.purgeCommand(), k.watchCommand(), k.lsCommand(),
 		newTreeCommand(k), newExportCommand(k), newImportCommand(k), newDiffCommand(k), newTxnCommand(k), newLeaseCommand(k),

@@ -46,9 +46,8 @@ var taskHints = []taskHint{
 	{[]string{"ttl", "pttl"}, rootAndKV, []string{"show the time until a key expires: cleat kv ttl BUCKET KEY"}},
 	{[]string{"expire", "pexpire"}, rootAndKV, []string{"give a key a TTL, in a bucket with --marker-ttl: cleat kv touch BUCKET KEY --ttl 1m"}},
 	{[]string{"setex", "psetex"}, rootAndKV, []string{"write a key that expires, in a bucket with --marker-ttl: cleat kv put BUCKET KEY VALUE --ttl 1m"}},
-	{[]string{"incr", "incrby", "decr", "decrby"}, rootAndKV, []string{"there is no increment; read the value and its revision: cleat kv get BUCKET KEY",
-		"then write the new value, and repeat both after exit code 4: cleat kv update BUCKET KEY VALUE REVISION",
-		"write the first value: cleat kv create BUCKET KEY VALUE"}},
+	{[]string{"incr", "incrby", "increment"}, rootAndKV, []string{"add to the number in a key: cleat kv incr BUCKET KEY 5"}},
+	{[]string{"decr", "decrby", "decrement"}, rootAndKV, []string{"subtract from the number in a key: cleat kv incr BUCKET KEY -1"}},
 }
 
 // hintsForTask returns the hints for an unknown command of a group, or nil.

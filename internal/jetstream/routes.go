@@ -21,7 +21,8 @@ import (
 // here: they have subscriptions of their own, so that a request to one there is not finds no
 // responders.
 func routes() []route {
-	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes(), leaseRoutes(), lockRoutes(), pastRoutes())
+	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes(), leaseRoutes(), lockRoutes(), pastRoutes(),
+		incrementRoutes())
 }
 
 func accountRoutes() []route {
@@ -197,6 +198,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		svc: a.svc, account: a, route: r,
 		tokens:  strings.Split(strings.TrimPrefix(m.Subject, apiPrefix), "."),
 		reply:   m.Reply,
+		out:     m.Out,
 		body:    bytes.Clone(m.Data),
 		by:      a.svc.senderOf(m),
 		telling: header.Get(m.Header, mirror.HdrIdentity) != nil,
