@@ -22,11 +22,13 @@ export function encode(text: string): Uint8Array {
   return new TextEncoder().encode(text);
 }
 
+export const isGzip = (value: Uint8Array) => value[0] === 0x1f && value[1] === 0x8b;
+
 /** glance is the beginning of a value, for one line of a list. */
 export function glance(e: Entry | undefined): string {
   if (!e || e.operation !== "PUT") return "";
   if (e.value.length === 0) return e.size ? size(e.size) : "empty";
-  if (kindOf(e.value) === "binary") return `binary, ${size(e.size)}`;
+  if (kindOf(e.value) === "binary") return `${isGzip(e.value) ? "archive" : "binary"}, ${size(e.size)}`;
   return decode(e.value)!.slice(0, 300).replace(/\s+/g, " ");
 }
 

@@ -1,21 +1,21 @@
-// A value to read, and the difference between two.
+// Text or bytes to read, and the difference between two. directory.tsx chooses between this and a list of files.
 import type { Change as Part } from "diff";
-import { colour, decode, hex, kindOf, type Kind } from "../text";
+import { colour, decode, hex, kindOf } from "../text";
 import { same } from "../changes";
 import { size } from "../format";
 import { Problem, useLoad } from "./ui";
 
 const shownMax = 200_000; // characters; colours cost an element each
 
-export function Value({ value, kind }: { value: Uint8Array; kind?: Kind }) {
-  const k = kind ?? kindOf(value);
-  if (k === "empty") return <p class="quiet">The value is empty.</p>;
+export function PlainValue({ value, what = "value" }: { value: Uint8Array; what?: string }) {
+  const k = kindOf(value);
+  if (k === "empty") return <p class="quiet">The {what} is empty.</p>;
   const text = decode(value);
   if (text === null || k === "binary") {
     return (
       <>
         <pre class="value" tabIndex={0}>{hex(value)}</pre>
-        {value.length > 4096 && <p class="quiet">Showing the first 4 KiB of {size(value.length)}. Download the value to see the rest.</p>}
+        {value.length > 4096 && <p class="quiet">Showing the first 4 KiB of {size(value.length)}. Download the {what} to see the rest.</p>}
       </>
     );
   }
@@ -25,12 +25,13 @@ export function Value({ value, kind }: { value: Uint8Array; kind?: Kind }) {
       <pre class="value" tabIndex={0}>
         {shown.length > 50_000 ? shown : colour(shown, k).map((p, i) => (p.colour ? <i key={i} class={p.colour}>{p.text}</i> : p.text))}
       </pre>
-      {text.length > shownMax && <p class="quiet">Truncated. Download the value to see all {size(value.length)}.</p>}
+      {text.length > shownMax && <p class="quiet">Truncated. Download the {what} to see all {size(value.length)}.</p>}
     </>
   );
 }
 
 const around = 3; // equal lines shown beside a difference
+const linesMax = 10_000; // of one run of added or removed lines, each of which costs an element
 
 /** marked emphasises what lies between the common beginning and the common end of two lines. */
 function marked(line: string, other: string) {
@@ -41,8 +42,8 @@ function marked(line: string, other: string) {
   return from === 0 && to === line.length ? line : [line.slice(0, from), <b key="b">{line.slice(from, to)}</b>, line.slice(to)];
 }
 
-/** Difference shows two values line by line, equal parts folded. */
-export function Difference({ before, after }: { before: Uint8Array | null; after: Uint8Array | null }) {
+/** PlainDifference shows two values line by line, equal parts folded. */
+export function PlainDifference({ before, after }: { before: Uint8Array | null; after: Uint8Array | null }) {
   const a = before ? decode(before) ?? hex(before, 65_536) : "";
   const b = after ? decode(after) ?? hex(after, 65_536) : "";
   const { value: parts, error } = useLoad<Part[]>(async () => {
@@ -65,13 +66,14 @@ export function Difference({ before, after }: { before: Uint8Array | null; after
           // Lines that took the place of as many others show what in them is new.
           const other = p.added ? parts[i - 1]?.removed && parts[i - 1] : parts[i + 1]?.added && parts[i + 1];
           const others = other ? other.value.replace(/\n$/, "").split("\n") : [];
-          return lines.map((l, j) => (
+          const shown = lines.slice(0, linesMax).map((l, j) => (
             <span key={`${i}.${j}`} class={p.added ? "added" : "removed"}>
               {p.added ? "+ " : "− "}
               {others.length === lines.length ? marked(l, others[j]!) : l}
               {"\n"}
             </span>
           ));
+          return [shown, lines.length > linesMax && <span key={i} class="folded">{`  ⋯ ${lines.length - linesMax} more ${p.added ? "added" : "removed"} lines\n`}</span>];
         }
         const head = i === 0 ? 0 : around;
         const tail = i === parts.length - 1 ? 0 : around;

@@ -14,9 +14,12 @@ import { Retained } from "../parts/retained";
 import { Ago, Empty, Loading, Problem, useKeys, useLoad } from "../parts/ui";
 import { BucketForm, DeleteBucket, lateOf, leaderOf, useTick } from "./buckets";
 import { EntryPanel, NewEntry } from "./entry";
+import { Hosts, useHasReports } from "./hosts";
 import { Export, Import, Move } from "./transfer";
 
 const rowHeight = 34;
+
+type Layout = "Hosts" | "List" | "Tree";
 
 type Open = { what: "new" | "import" | "export" | "settings" | "delete" } | { what: "branchExport" | "branchImport" | "branchRename" | "branchCopy"; path: string };
 
@@ -33,7 +36,7 @@ export function BucketView({ name, selected }: { name: string; selected: string 
 function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: string | null; onChanged: () => void }) {
   const [query, setQuery] = useState("");
   const [inValues, setInValues] = useState(false);
-  const [asTree, setAsTree] = useState(false);
+  const [chosen, setChosen] = useState<Layout | null>(null);
   const [open, setOpen] = useState<Open | null>(null);
   const [branch, setBranch] = useState<string | null>(null);
   const field = useRef<HTMLInputElement>(null);
@@ -49,7 +52,10 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
     void list.open();
     return () => list.close();
   }, [list]);
-  const search = useMemo(() => (text && !wild ? new Search(bucket, text, inValues) : null), [text, wild, inValues, bucket.stream, list, list.length.value === null]);
+  const layouts: Layout[] = useHasReports(bucket, list) ? ["Hosts", "List", "Tree"] : ["List", "Tree"];
+  const layout = chosen ?? layouts[0];
+  const hosts = layout === "Hosts";
+  const search = useMemo(() => (text && !wild && !hosts ? new Search(bucket, text, inValues) : null), [text, wild, hosts, inValues, bucket.stream, list, list.length.value === null]);
   useEffect(() => {
     if (list.length.value !== null) void search?.run(list);
     return () => search?.stop();
@@ -111,15 +117,15 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
               if (/^(Escape|Enter|ArrowDown)$/.test(e.key)) e.currentTarget.blur(); // The list has the arrow keys then.
             }}
           />
-          <label class="check"><input type="checkbox" checked={inValues} disabled={wild} onChange={(e) => setInValues(e.currentTarget.checked)} />in values</label>
+          {!hosts && <label class="check"><input type="checkbox" checked={inValues} disabled={wild} onChange={(e) => setInValues(e.currentTarget.checked)} />in values</label>}
           <div class="choice" role="radiogroup" aria-label="Show keys as">
-            {[false, true].map((t) => (
-              <label key={String(t)}><input type="radio" name="as" checked={t === asTree} onChange={() => setAsTree(t)} />{t ? "Tree" : "List"}</label>
-            ))}
+            {layouts.map((l) => <label key={l}><input type="radio" name="as" checked={l === layout} onChange={() => setChosen(l)} />{l}</label>)}
           </div>
         </div>
         <Problem error={list.error.value} />
-        {total === null ? (
+        {hosts ? (
+          <Hosts bucket={bucket} query={text} selected={selected} />
+        ) : total === null ? (
           !list.error.value && <Progress list={list} bucket={bucket} />
         ) : search ? (
           <Hits search={search} list={list} selected={selected} onOpen={openKey} />
@@ -132,12 +138,12 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
               </>
             )}
           </Empty>
-        ) : asTree ? (
+        ) : layout === "Tree" ? (
           <Branches list={list} tree={tree} selected={branch ?? selected} onOpen={openKey} onBranch={(path) => mayLeave() && setBranch(path)} />
         ) : (
           <Keys list={list} selected={selected} onOpen={openKey} />
         )}
-        <p class="foot" role="status">{total !== null && !search && plural(total, "key") + (list.whole ? "" : ", including delete markers")}</p>
+        {!hosts && <p class="foot" role="status">{total !== null && !search && plural(total, "key") + (list.whole ? "" : ", including delete markers")}</p>}
       </section>
       {beside && (
         <section class="panel">

@@ -2,12 +2,13 @@
 import { useState } from "preact/hooks";
 import { type Change, kindOfChange, live, makeAll } from "../changes";
 import { plural } from "../format";
+import { lockOf } from "../leases";
 import { tell } from "../session";
-import type { Bucket } from "../store";
+import type { Bucket, Entry } from "../store";
 import { batchesOf, commitImport } from "../txn";
 import { Contradictions, useContradictions } from "../parts/shape";
-import { Difference } from "../parts/text";
-import { Dialog, Empty, focused, Problem, useAction } from "../parts/ui";
+import { Difference } from "../parts/directory";
+import { Dialog, Empty, focused, Problem, useAction, useLoad } from "../parts/ui";
 
 const shownMax = 500;
 const words = { create: "new", update: "changed", delete: "deleted", same: "unchanged" } as const;
@@ -44,6 +45,7 @@ export function Changes(p: Props) {
     <Dialog title={p.title} wide onClose={() => p.onClose(state === "made")}>
       {all.length === 0 && <Empty title="No changes"><p>The bucket already has these values.</p></Empty>}
       {all.length > 0 && <ChangeList changes={p.changes} />}
+      {state === "preview" && <Locks bucket={p.bucket} entries={all.flatMap((c) => live(c.before) ?? []).filter((e) => e.lease || e.claim)} />}
       {p.note && <p class="quiet">{p.note}</p>}
       {p.atomic && !fits && <p class="problem">This is not atomic, so readers may see a part of it: a transaction holds at most 1,000 changes and 16 MiB.</p>}
       <Contradictions problems={problems} />
@@ -59,6 +61,17 @@ export function Changes(p: Props) {
       </footer>
     </Dialog>
   );
+}
+
+/** Locks warns that changing or deleting these entries stops their holders. Any leased key can serve as a lock. */
+function Locks({ bucket, entries }: { bucket: Bucket; entries: Entry[] }) {
+  const only = entries.length === 1 ? entries[0] : undefined;
+  const { value: queue } = useLoad(async () => only && lockOf(bucket, only), [only?.revision]);
+  if (entries.length === 0) return null;
+  const names = entries.slice(0, 5).map((e) => e.key).join(", ") + (entries.length > 5 ? ` and ${entries.length - 5} more` : "");
+  let text = `These keys may be held locks: ${names}. The holder of each such lock stops.`;
+  if (only) text = queue || only.claim ? `${only.key} is a held lock. Its holder stops.` : `${only.key} is on a lease. If the key is a lock, its holder stops.`;
+  return <p class="meanwhile" role="alert">{text}</p>;
 }
 
 /** ChangeList counts the changes and shows the difference of each on request. */

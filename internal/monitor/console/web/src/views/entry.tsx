@@ -2,16 +2,17 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Change, live, same } from "../changes";
 import { copy, save } from "../file";
-import { duration, exact, parseDuration, plural, size, span } from "../format";
+import { duration, parseDuration, plural, size, span } from "../format";
 import { historyMax, historyOf } from "../past";
 import { unsaved } from "../route";
 import { tell } from "../session";
 import { type Bucket, Conflict, type Entry, get, mayWrite, settingsOf, validKey, Watch, write } from "../store";
-import { check, decode, encode, indent, type Kind, kindOf, kindOfText, nameOfKind } from "../text";
+import { check, decode, encode, indent, isGzip, type Kind, kindOf, kindOfText, nameOfKind } from "../text";
 import type { Editor } from "../parts/code";
+import { Expiry } from "../parts/expiry";
 import { Reason } from "../parts/reason";
 import { Contradictions, useContradictions } from "../parts/shape";
-import { Difference, Value } from "../parts/text";
+import { Difference, Value } from "../parts/directory";
 import { Ago, Empty, Field, focused, Problem, Since, useAction, useKeys, useLoad } from "../parts/ui";
 import { Changes } from "./changes";
 import { Ownership } from "./leases";
@@ -88,8 +89,8 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
                 {there.writer && <span>by {there.writer}</span>}
                 {there.message && <q>{there.message}</q>}
                 <span>{size(there.size)}</span>
-                <span>{nameOfKind[kindOf(there.value)]}</span>
-                {there.ttl && <Expiry entry={there} />}
+                <span>{isGzip(there.value) ? "Archive" : nameOfKind[kindOf(there.value)]}</span>
+                <Expiry bucket={bucket} entry={there} />
                 {!bucket.mirror && (there.lease || there.session || there.claim) && <Ownership bucket={bucket} entry={there} />}
               </p>
               <Value value={there.value} />
@@ -125,11 +126,6 @@ function ttlHeader(b: Bucket, ttl: string): string {
   if (lives === null) throw new Error(`Invalid TTL "${ttl}". Use a form such as 90s, 15m, 24h or 7d.`);
   if (lives && lives < shortest(b)) throw new Error(`The TTL must be at least ${span(shortest(b))}. To allow a shorter one, lower the marker TTL.`);
   return lives ? `${Math.ceil(lives / 1e9)}s` : "";
-}
-
-function Expiry({ entry }: { entry: Entry }) {
-  const lives = parseDuration(ttlOf(entry));
-  return lives ? <span>expires at {exact(new Date(entry.created.getTime() + lives / 1e6))}</span> : null;
 }
 
 /** shortest is the shortest TTL, in nanoseconds. A bucket with history would extend a shorter one to its marker TTL. */

@@ -9,7 +9,7 @@ import { glance } from "../text";
 import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
 import { Retained } from "../parts/retained";
-import { Difference, Value } from "../parts/text";
+import { Difference, Value } from "../parts/directory";
 import { Empty, Loading, Problem, Since, Submit, useKeys, useLoad } from "../parts/ui";
 import { Events } from "./events";
 import { BackupHint, Command, GapHint, isOutside, RollbackDialog } from "./rollback";

@@ -1,0 +1,207 @@
+// Directories, reports, locks and TTLs, as the real tool writes them. delivery_test.go starts the server and this.
+// With CONSOLE_SHOTS set to a directory, it saves a picture of each view there.
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { chmod, mkdir, rm, writeFile } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { after, before, test } from "node:test";
+import { promisify } from "node:util";
+import { gzipSync } from "node:zlib";
+import { chromium } from "playwright-core";
+
+const { CONSOLE_BROWSER, CONSOLE_0, CONSOLE_CLEAT, CONSOLE_DIR, CONSOLE_SHOTS } = process.env;
+const options = { cwd: CONSOLE_DIR, env: { ...process.env, XDG_CONFIG_HOME: CONSOLE_DIR, NATS_TIMEOUT: "60s" } };
+const run = async (program, ...args) => (await promisify(execFile)(program, args, options)).stdout.trim();
+const kv = (line, ...more) => run(CONSOLE_CLEAT, "kv", ...line.split(" "), ...more);
+
+const running = [];
+function start(line, ...more) {
+  running.push(spawn(CONSOLE_CLEAT, [...line.split(" "), ...more], { ...options, stdio: ["pipe", "ignore", "ignore"] }));
+  return running.at(-1);
+}
+
+async function files(all) {
+  for (const [name, content] of Object.entries(all)) {
+    await mkdir(dirname(join(CONSOLE_DIR, name)), { recursive: true });
+    await writeFile(join(CONSOLE_DIR, name), content);
+  }
+}
+
+let browser;
+let page;
+const wrong = [];
+
+before(async () => {
+  const args = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+  if (process.getuid?.() === 0) args.push("--no-sandbox");
+  browser = await chromium.launch({ executablePath: CONSOLE_BROWSER, args });
+  page = await browser.newPage({ viewport: { width: 1280, height: 800 }, reducedMotion: "reduce" });
+  page.setDefaultTimeout(60_000);
+  page.on("pageerror", (e) => wrong.push(e.stack));
+  page.on("console", (m) => /Content Security Policy|Refused|Trusted/.test(m.text()) && wrong.push(m.text()));
+  await page.clock.setFixedTime(Date.now() + 86_400_000); // The browser's clock is a day ahead of the server's.
+  await page.goto(CONSOLE_0);
+  await kv("add fleet --history 10 --retain 1h");
+});
+
+after(async () => {
+  for (const child of running) child.kill("SIGKILL");
+  await browser?.close();
+});
+
+const go = (hash) => page.goto(`${CONSOLE_0}#/${hash}`);
+const see = (text, within = page) => within.getByText(text).first().waitFor();
+const button = (name) => page.getByRole("button", { name, exact: true });
+const file = (list, name) => page.getByRole("list", { name: list, exact: true }).getByRole("listitem").filter({ has: page.getByText(name, { exact: true }) });
+const names = (list) => page.getByRole("list", { name: list, exact: true }).locator(".key").allInnerTexts();
+
+/** fits checks that nothing has to be scrolled sideways, on a desktop and on a phone. */
+async function fits(name) {
+  for (const width of [375, 1280]) {
+    await page.setViewportSize({ width, height: 800 });
+    if (CONSOLE_SHOTS) await page.screenshot({ path: join(CONSOLE_SHOTS, `${name}-${width}.png`) });
+    const wide = await page.locator("html, .panel, .keys, .hosts, .files, dialog").evaluateAll((all) => all.filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.className));
+    assert.deepEqual(wide, [], `${name} at ${width} pixels`);
+  }
+}
+
+const markup = "<img src=x onerror=alert(1)>.yml";
+const long = `teams/${"a-long-name-".repeat(12)}/größe.yml`;
+const rules = (limit) => `groups:\n- name: api\n  rules:\n  - alert: Slow\n    expr: latency > ${limit}\n`;
+
+test("a directory lists its files, and shows their text", async () => {
+  await files({ "rules/api.yml": rules(1), "rules/old.yml": "gone: true\n", "rules/reload.sh": "exit 0\n", "rules/logo.png": Buffer.from([0, 1, 2]),
+    [`rules/${markup}`]: "<script>alert(1)</script>\n", [`rules/${long}`]: "a: 1\n", "rules/txt\u202e.exe": "" });
+  await mkdir(join(CONSOLE_DIR, "rules/empty"));
+  await kv("put fleet files.rules --dir rules");
+  await go("bucket/fleet/files.rules");
+  await see("A directory with 7 files");
+  assert.deepEqual(await names("Files"), [markup, "api.yml", "empty/", "logo.png", "old.yml", "reload.sh", long, "txt\\u{202e}.exe"]);
+  for (const [name, text] of [[markup, "<script>alert(1)</script>"], ["api.yml", "latency > 1"], ["logo.png", "00 01 02"]]) {
+    await file("Files", name).getByRole("button").click();
+    await see(text, file("Files", name));
+  }
+  assert.equal(await page.locator(".files :is(img, script)").count(), 0);
+  await fits("directory");
+});
+
+test("the history and the timeline show the differences file by file", async () => {
+  await files({ "rules/api.yml": rules(2), "rules/new.yml": "added: true\n", "rules/logo.png": Buffer.from([0, 1, 2, 3]) });
+  await rm(join(CONSOLE_DIR, "rules/old.yml"));
+  await chmod(join(CONSOLE_DIR, "rules/reload.sh"), 0o755);
+  await kv("put fleet files.rules --dir rules");
+  await see("latency > 2", file("Files", "api.yml")); // The open file follows the change.
+  const check = async (view) => {
+    await see("3 changed");
+    assert.deepEqual(await names("Changed files"), ["api.yml", "logo.png", "new.yml", "old.yml", "reload.sh"]);
+    for (const [name, part, text] of [["api.yml", ".removed", "latency > 1"], ["api.yml", ".added", "latency > 2"], ["new.yml", ".added", "added: true"],
+      ["old.yml", ".removed", "gone: true"], ["logo.png", "p", "3 B → 4 B"], ["reload.sh", "small", "file → executable"]]) {
+      await file("Changed files", name).locator(part, { hasText: text }).waitFor();
+    }
+    await fits(view);
+  };
+  await page.getByRole("radio", { name: "History" }).check();
+  await check("history");
+  await go("timeline/fleet/2");
+  await page.getByRole("heading", { name: /^fleet at / }).waitFor();
+  await check("timeline");
+});
+
+test("it reads what tar writes, and refuses what the tool refuses", async () => {
+  const prefixed = `${"p".repeat(90)}/${"q".repeat(90)}`;
+  await files({ [`deep/${prefixed}`]: "deep\n", "odd/a": "a", "text.gz": gzipSync("no tar"), "bomb.gz": gzipSync(Buffer.alloc(200 << 20)) });
+  await run("sh", "-ec", `for f in ustar gnu pax; do tar --format=$f -czf $f.gz -C deep .; done
+    tar -czf twice.gz --hard-dereference -C odd a a; tar -czPf outside.gz odd/../odd/a; head -c 100 pax.gz >cut.gz
+    ln -s /etc odd/link; tar -czf link.gz -C odd link; truncate -s 65M odd/large; tar -czf large.gz -C odd large`);
+  const read = "A directory with 1 file";
+  for (const [name, text] of Object.entries({
+    ustar: read, gnu: read, pax: read, twice: '"a" occurs twice', outside: "is not a plain name", cut: "it cannot be decompressed", link: "is a link",
+    text: "it does not contain a complete tar", large: "it exceeds the limit of 64 MiB", bomb: "it exceeds the limit of 64 MiB",
+  })) {
+    await kv(`put fleet tar.${name} --file ${name}.gz`);
+    await go(`bucket/fleet/tar.${name}`);
+    await see(text, page.locator(".panel", { has: page.locator("h2", { hasText: `tar.${name}` }) }));
+    if (text === read) assert.deepEqual(await names("Files"), [prefixed]);
+    else await see("000000  1f 8b");
+  }
+});
+
+test("a bucket of reports is a table of hosts", async () => {
+  await kv("add rollout");
+  const exporting = (host) => `export fleet files.rules --dir out-${host} --report rollout --host ${host}`;
+  const web1 = start(`kv ${exporting("web1.example.com")} --watch`);
+  start(`kv ${exporting("web2")} --watch --exec false`);
+  await kv(exporting("once"));
+  await kv("put rollout note", "no report");
+  await kv("put rollout other.0123456789ab", JSON.stringify({ host: "web2", state: "applied", bucket: "fleet" }));
+  await kv("put rollout odd.0123456789ab", JSON.stringify({ host: "odd", path: markup, bucket: "fleet", state: "check failed", error: markup, version: null }));
+  await go("bucket/rollout");
+  const host = (name) => page.getByRole("table", { name: "Hosts" }).getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
+  const shows = async (name, ...cells) => {
+    let row = host(name);
+    for (const [i, text] of cells.entries()) row = row.filter({ has: page.locator(`td:nth-child(${i + 2})`, { hasText: text }) });
+    await row.waitFor();
+  };
+  await shows("web1.example.com", "applied", /^2$/, /^live$/);
+  await shows("web2", "reload failed", /^2$/, /^live$/);
+  await shows("once", "applied", /^2$/, /^unknown$/);
+  await shows("odd", markup, /^unknown$/, /^unknown$/);
+  await see("4 hosts");
+  await see("2 other keys");
+  assert.equal(await page.locator(".hosts tbody tr").count(), 4);
+
+  web1.kill("SIGTERM");
+  await shows("web1.example.com", "applied", /^2$/, /^offline$/);
+  await fits("hosts");
+
+  await page.getByLabel("Filter or search").fill("failed");
+  await host("once").waitFor({ state: "detached" });
+  await host("web2").getByRole("link").click();
+  await see('"reload failed"', page.locator(".panel"));
+  await fits("report");
+  await page.getByLabel("Filter or search").fill("");
+  await page.getByRole("radio", { name: "List" }).check();
+  await page.getByRole("option").filter({ hasText: "no report" }).waitFor();
+  await go("bucket/fleet");
+  await page.getByRole("option").filter({ hasText: "files.rules" }).waitFor();
+  assert.equal(await page.getByRole("radio", { name: "Hosts" }).count(), 0);
+});
+
+test("deleting a held lock warns", async () => {
+  await kv("add locks");
+  await kv("put locks plain v");
+  start("lock locks deploy --ttl 10m -- cat"); // cat ends with its input.
+  for (const [key, warnings] of [["deploy", 1], ["plain", 0]]) {
+    await go(`bucket/locks/${key}`);
+    await page.locator("h2.key", { hasText: key }).waitFor();
+    await button("Delete").click();
+    const dialog = page.getByRole("dialog");
+    await see(warnings ? "deploy is a held lock. Its holder stops." : "1 key deleted", dialog);
+    assert.equal(await dialog.getByRole("alert").count(), warnings);
+    if (warnings) await fits("lock");
+    await button("Cancel").click();
+  }
+});
+
+test("the remaining time is the server's", async () => {
+  await kv("add sessions --marker-ttl 1s --ttl 10h");
+  await kv("put sessions own v --ttl 2h");
+  await kv("put sessions plain v");
+  await kv("put locks leased v --lease", await kv("lease grant locks --ttl 1h"));
+  await kv("add copy --mirror sessions");
+  for (const [path, text] of [
+    ["locks/plain", /^never expires$/],
+    ["locks/leased", /^expires in (1 h|5\d min).* unless its lease is renewed$/],
+    ["copy/own", /^expiry unknown$/],
+    ["sessions/plain", /^expires at .*, in (10 h 0|9 h 5\d) min, by the bucket's TTL$/],
+    ["sessions/own", /^expires at .*, in (2 h 0|1 h 5\d) min$/],
+  ]) {
+    await go(`bucket/${path}`);
+    await see(text);
+  }
+  await kv("touch sessions own --ttl 30m");
+  await see(/^expires at .*, in (30|2\d) min \d+ s$/);
+  await fits("expiry");
+});
+
+test("the page had no error, and ran nothing that was stored", () => assert.deepEqual(wrong, []));
