@@ -55,12 +55,13 @@ const button = (name) => page.getByRole("button", { name, exact: true });
 const file = (list, name) => page.getByRole("list", { name: list, exact: true }).getByRole("listitem").filter({ has: page.getByText(name, { exact: true }) });
 const names = (list) => page.getByRole("list", { name: list, exact: true }).locator(".key").allInnerTexts();
 
-/** fits checks that nothing has to be scrolled sideways, on a desktop and on a phone. */
+/** fits checks that a dialog stays visible and nothing has to be scrolled sideways, on a desktop and on a phone. */
 async function fits(name) {
   for (const width of [375, 1280]) {
     await page.setViewportSize({ width, height: 800 });
     if (CONSOLE_SHOTS) await page.screenshot({ path: join(CONSOLE_SHOTS, `${name}-${width}.png`) });
     const wide = await page.locator("html, .panel, .keys, .hosts, .files, dialog").evaluateAll((all) => all.filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.className));
+    for (const dialog of await page.locator("dialog").all()) assert.ok(await dialog.isVisible(), `the dialog at ${width} pixels`);
     assert.deepEqual(wide, [], `${name} at ${width} pixels`);
   }
 }
@@ -82,6 +83,7 @@ test("a directory lists its files, and shows their text", async () => {
     await see(text, file("Files", name));
   }
   assert.equal(await page.locator(".files :is(img, script)").count(), 0);
+  assert.equal(await button("Edit").count(), 0);
   await fits("directory");
 });
 

@@ -41,6 +41,7 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
   });
 
   const text = there && decode(there.value);
+  const archive = there && isGzip(there.value); // Its files cannot be edited.
   return (
     <>
       <div class="head">
@@ -58,7 +59,7 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
                 <label key={t}><input type="radio" name="tab" checked={t === tab} onChange={() => setTab(t)} />{t === "value" ? "Value" : "History"}</label>
               ))}
             </div>
-            {there && writable && <button type="button" class="main" title="e" onClick={() => setTab("edit")}>Edit</button>}
+            {there && writable && <button type="button" class={archive ? "" : "main"} title="e" onClick={() => setTab("edit")}>{archive ? "Replace" : "Edit"}</button>}
             {there && (
               <button
                 type="button"
@@ -89,7 +90,7 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
                 {there.writer && <span>by {there.writer}</span>}
                 {there.message && <q>{there.message}</q>}
                 <span>{size(there.size)}</span>
-                <span>{isGzip(there.value) ? "Archive" : nameOfKind[kindOf(there.value)]}</span>
+                <span>{archive ? "Archive" : nameOfKind[kindOf(there.value)]}</span>
                 <Expiry bucket={bucket} entry={there} />
                 {!bucket.mirror && (there.lease || there.session || there.claim) && <Ownership bucket={bucket} entry={there} />}
               </p>

@@ -33,7 +33,7 @@ export function Hosts({ bucket, query, selected }: { bucket: Bucket; query: stri
   if (!all) return reports.error.value ? <Problem error={reports.error.value} /> : <Loading text="Loading reports…" />;
   const rows = all.filter((r) => (/[*>]/.test(query) ? matches(query, r.key) : [r.host, r.path, r.bucket, r.keys, r.state, liveText(r)].some((t) => t.includes(query))));
   const tally = new Map<string, number>();
-  for (const word of rows.flatMap((r) => (liveness(r) === false ? [r.state, "offline"] : [r.state]))) tally.set(word, (tally.get(word) ?? 0) + 1);
+  for (const word of rows.map((r) => (liveness(r) === false ? "offline" : r.state))) tally.set(word, (tally.get(word) ?? 0) + 1);
   return (
     <>
       <p class="about tally" role="status">
