@@ -19,13 +19,13 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// roles is the configuration that docs/dev/permissions.md gives for readers, writers and watchers.
+// roles is the configuration that docs/subject-permissions.md gives for readers, writers and watchers.
 func roles(t *testing.T) string {
-	text, err := os.ReadFile("../docs/dev/permissions.md")
+	text, err := os.ReadFile("../docs/subject-permissions.md")
 	must(t, err)
 	block := regexp.MustCompile("(?s)```conf roles\n(.*?)```").FindSubmatch(text)
 	if block == nil {
-		t.Fatal("docs/dev/permissions.md has no configuration of roles")
+		t.Fatal("docs/subject-permissions.md has no configuration of roles")
 	}
 	return string(block[1])
 }

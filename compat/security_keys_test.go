@@ -17,14 +17,14 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// TestDocumentedHiddenKey runs the configuration that docs/dev/permissions.md gives for hiding a key, as it is printed.
+// TestDocumentedHiddenKey runs the configuration that docs/subject-permissions.md gives for hiding a key, as it is printed.
 func TestDocumentedHiddenKey(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../docs/dev/permissions.md")
+	text, err := os.ReadFile("../docs/subject-permissions.md")
 	must(t, err)
 	block := regexp.MustCompile("(?s)```conf hidden\n(.*?)```").FindSubmatch(text)
 	if block == nil {
-		t.Fatal("docs/dev/permissions.md has no configuration that hides a key")
+		t.Fatal("docs/subject-permissions.md has no configuration that hides a key")
 	}
 	s, ctx := process.New(t, string(block[1])), testContext(t)
 	admin := s.Connect(t, nats.UserInfo("admin", "pw"))

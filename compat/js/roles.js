@@ -1,4 +1,4 @@
-// A reader, a writer and a watcher with the permissions that docs/dev/permissions.md names. The server's address is the
+// A reader, a writer and a watcher with the permissions that docs/subject-permissions.md names. The server's address is the
 // argument; the bucket is there. Any refusal is an error.
 import assert from "node:assert/strict";
 import { Kvm } from "@nats-io/kv";
