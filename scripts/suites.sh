@@ -31,6 +31,7 @@ run() {
     flags=${flags//\$replay/-overlay bin/.simruntime/overlay.json}
   fi
   flags=${flags//\$cycles/${CYCLES:-100}} flags=${flags//\$mib/${MIB:-300}} flags=${flags//\$revisions/${REVISIONS:-1000000}}
+  flags=${flags//\$seed/${SEED:-$RANDOM}}
   [[ $flags != "./test/chaos "* ]] || flags+=" -seed ${SEED:-$RANDOM} -reads ${READS:-index}"
   read -ra words <<<"$flags ${ARGS:-}"
   CGO_ENABLED=$([[ $flags == *-race* ]] && echo 1 || echo 0) \

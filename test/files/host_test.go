@@ -5,7 +5,6 @@ package files
 import (
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,6 +31,15 @@ func (h host) check(err error) {
 
 func (h host) write(name, text string) {
 	h.check(os.WriteFile(filepath.Join(h.dir, name), []byte(text), 0o600))
+}
+
+// writeTree writes files below dir, for all users to read.
+func (h host) writeTree(dir string, files map[string]string) {
+	for name, text := range files {
+		path := filepath.Join(h.dir, dir, name)
+		h.check(os.MkdirAll(filepath.Dir(path), 0o755))
+		h.check(os.WriteFile(path, []byte(text), 0o644))
+	}
 }
 
 func (h host) read(name string) string {
@@ -62,9 +70,8 @@ func (h host) serve(name string, args ...string) *process.Program {
 
 func (h host) awaitPage(url, text string) {
 	h.t.Helper()
-	client := http.Client{Timeout: wait.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	wait.For(h.t, url+" has "+text, func() error {
-		reply, err := client.Get("http://" + url)
+		reply, err := visitor.Get("http://" + url)
 		if err != nil {
 			return err
 		}
