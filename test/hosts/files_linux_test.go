@@ -10,7 +10,7 @@ import (
 
 var unitBlock = regexp.MustCompile("(?ms)^```ini\n# (\\S+)\n(.*?)^```$")
 
-// The unit of files.md configures a real Prometheus, on a host that is not a server.
+// The unit of reload.md configures a real Prometheus, on a host that is not a server.
 func TestFileDelivery(t *testing.T) {
 	const host = "n9"
 	s := newSite(t)
@@ -22,13 +22,13 @@ func TestFileDelivery(t *testing.T) {
 		s.output(exec.Command("cp", path, s.shared(program)))
 	}
 	s.run(host, `install /share/prometheus /share/promtool /usr/bin; mkdir /etc/prometheus; echo '{}' >/etc/prometheus/prometheus.yml
-		printf '%s\n' '[Service]' DynamicUser=true 'ExecReload=kill -HUP $MAINPID' \
-			'ExecStart=prometheus --config.file /etc/prometheus/prometheus.yml --storage.tsdb.path /tmp/data' \
+		printf '%s\n' '[Service]' DynamicUser=true \
+			'ExecStart=prometheus --config.file /etc/prometheus/prometheus.yml --storage.tsdb.path /tmp/data --web.enable-lifecycle' \
 			'[Install]' WantedBy=multi-user.target >/etc/systemd/system/prometheus.service
 		systemctl enable --now prometheus`)
 	s.run("ws", `echo 'global: {scrape_interval: 41s}' >prometheus.yml; cleat kv add fleet; cleat kv add rollout`)
 
-	section := s.section("files.md", "systemd")
+	section := s.section("reload.md", "systemd")
 	s.run("ws", strings.ReplaceAll(commandBlock.FindStringSubmatch(section)[1], "web1", host))
 	unit := unitBlock.FindStringSubmatch(section)
 	s.must(os.WriteFile(s.shared("unit"), []byte(strings.ReplaceAll(unit[2], "web1", host)), 0o644))
