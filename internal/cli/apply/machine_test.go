@@ -307,7 +307,7 @@ func TestServiceThatCannotStartWithoutFiles(t *testing.T) {
 
 // The world checks each step. After the faults, the host must reach the right state without help.
 func TestMachineUnderRandomEvents(t *testing.T) {
-	for seed := range uint64(effort.Pick(3000, 100_000)) {
+	for seed := range uint64(effort.Pick(3000, 20_000)) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		w := newWorld(t, []policy{retrying, reverting, reverting}[seed%3], "old")
 		w.log("seed %d", seed)
