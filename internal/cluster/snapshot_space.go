@@ -124,20 +124,23 @@ func (c *Cluster) RebuildShortages() (all []RebuildShortage) {
 	p.mu.Unlock()
 	for _, sending := range []bool{false, true} {
 		sum := RebuildShortage{Sending: sending}
-		var room int64
+		var room, overlap int64
 		for _, s := range shortages { // order: a sum
 			if s.sending == sending && s.current(now) {
 				if sum.Replicas == 0 || s.room < room {
 					room = s.room
 				}
-				sum.Bytes += s.need
+				// Replicas can be rebuilt in turn, so only one outdated copy at a time coexists with its successor.
+				freed := min(s.outdated, s.need)
+				sum.Bytes += s.need - freed
+				overlap = max(overlap, freed)
 				sum.Outdated += s.outdated
 				sum.Replicas++
 				sum.AtLeast = sum.AtLeast || s.atLeast
 			}
 		}
 		if sum.Replicas > 0 {
-			sum.Bytes -= room // They all compete for the same room.
+			sum.Bytes += overlap - room // They all compete for the same room.
 			sum.DamagedDir = filepath.Join(c.opts.Dir, host.DamagedDir)
 			sum.Damaged = treeBytes(c.opts.FS, sum.DamagedDir)
 			all = append(all, sum)

@@ -118,6 +118,17 @@ func TestRebuildNeedsSpaceForOneCopy(t *testing.T) {
 	})
 }
 
+// Outdated replicas are replaced in turn, so they need room for their growth and for one more copy.
+func TestShortageOfOutdatedReplicas(t *testing.T) {
+	c := New(Options{Name: "n", FS: smallDisk(), Logger: logger(t)})
+	for member, outdated := range []int64{28, 25, 0} {
+		c.snapshots.space.note(memberOf{1, uint64(member)}, shortage{need: 30, room: 10, outdated: outdated, at: time.Now(), stands: func() bool { return true }})
+	}
+	if got := c.RebuildShortages(); len(got) != 1 || got[0].Bytes != 2+5+30+28-10 || got[0].Outdated != 53 {
+		t.Errorf("shortages: %+v", got)
+	}
+}
+
 // A transfer that would take hours must not keep the overwritten values and the log until writes are refused.
 func TestSlowReceiverDoesNotFillTheSender(t *testing.T) {
 	eachDiskEngine(t, func(t *testing.T, engine string) {

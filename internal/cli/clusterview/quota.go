@@ -42,10 +42,14 @@ func (v *View) diskAdvice(s *Server) string {
 // rebuildAdvice returns the remedies for a rebuild that lacks space which the server cannot judge itself, as a suffix for
 // its warning. The one that loses nothing comes first.
 func (v *View) rebuildAdvice(s *Server, w monitor.HealthWarning) (advice string) {
-	// Only the system account sees whether other accounts need the disk, so the advice includes that check.
-	if r, err := v.OKToStop(s.Name, true); w.OutdatedBytes > 0 && (err != nil || r.OK) {
-		advice = fmt.Sprintf("; replacing the server frees the %s of its outdated replicas: if `cleat cluster ok-to-stop %s --for-good` agrees, "+
-			"restart it with an empty data directory", cli.Bytes(uint64(w.OutdatedBytes)), cli.Words(s.Name))
+	if w.OutdatedBytes > 0 {
+		frees := fmt.Sprintf("; replacing the server frees the %s of its outdated replicas", cli.Bytes(uint64(w.OutdatedBytes)))
+		switch r, err := v.OKToStop(s.Name, true); {
+		case err != nil: // The view lacks the other accounts' buckets.
+			advice = frees + ", but first repeat this check with the system account, which sees whether that would lose data"
+		case r.OK:
+			advice = fmt.Sprintf("%s: if `cleat cluster ok-to-stop %s --for-good` agrees, restart it with an empty data directory", frees, cli.Words(s.Name))
+		}
 	}
 	w.Storage = api.FileStorage.String()
 	return advice + v.windowAdvice(s, w)
