@@ -39,6 +39,7 @@ var bucketRequests = []bucketRequest{
 	{"STREAM.LIST", "", `"first_seq":1,`},
 	{"STREAM.NAMES", "", "KV_B"},
 	{"STREAM.SNAPSHOT.KV_B", `{"deliver_subject":"nobody"}`, `"first_seq":1,`},
+	{"CLEAT.INCR.B.n#", `{"amount":7}`, `"value":7`},
 	{"CLEAT.RANGE.KV_B.$KV.B.k#", "", `"k#"`},
 	{"CLEAT.AT.KV_B.$KV.B.k#", `{"changes":{}}`, `"k#"`},
 	{"CONSUMER.CREATE.KV_B", `{"stream_name":"KV_B","config":{"filter_subject":"$KV.B.k#"}}`, `"num_pending":1`},
