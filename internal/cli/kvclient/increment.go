@@ -5,6 +5,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
@@ -12,9 +13,17 @@ import (
 func (w *Writer) Increment(ctx context.Context, key string, amount int64) (natskv.Counted, error) {
 	c := w.client
 	c.Tolerate(api.IncrementSubject)
+	put := []overwrite{{natskv.Entry{Key: key}, c.header()}}
+	ephemeral := w.bucket.Info.Config.Metadata[api.MetadataEphemeral] != ""
+	if ephemeral && kv.ValidKey(key) {
+		w.readPriors(ctx, put)
+	}
 	counted, err := natskv.NewCounters(w.bucket).Increment(ctx, key, api.IncrementRequest{Amount: &amount, TTL: c.TTL, Message: c.Message})
-	if counted.Adopted && c.Warn != nil {
+	switch {
+	case counted.Adopted && c.Warn != nil:
 		c.Warn("key " + key + " no longer belongs to the connection that wrote it, because the increment fell back to a put")
+	case err == nil && ephemeral && !put[0].prior.Exists(): // An existing key keeps its owner.
+		c.warnOfLifetimes(ctx, w.bucket, put)
 	}
 	return counted, err
 }
