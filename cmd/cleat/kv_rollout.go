@@ -137,7 +137,10 @@ type releaseRecord struct {
 // putAndWait is put --wait.
 func (o *rolloutFlags) putAndWait(ctx context.Context, r *clientRun, bucket, key string, put func() (written, error)) error {
 	o.Client, o.Bucket, o.Filter = r.Client, bucket, key
-	release, err := o.PrepareRelease(ctx)
+	release, err := o.PrepareRelease(ctx, o.limit)
+	if cli.ExitCode(err) == cli.ExitUnavailable { // The usual hint would call the outcome unknown.
+		return &cli.Error{Code: cli.ExitUnavailable, Err: err, Hints: []string{"nothing was written; check the cluster, and run this command again"}}
+	}
 	if err != nil {
 		return cli.WithHints(err, "nothing was written")
 	}

@@ -33,8 +33,23 @@ type ChangedError struct {
 func (e *ChangedError) Error() string { return "key " + e.Entry.Key + " has changed" }
 
 // PrepareRelease must precede the write. It fails for whatever would keep the wait from starting, so that such a mistake
-// publishes nothing. The caller must close the Release.
-func (r *Rollout) PrepareRelease(ctx context.Context) (*Release, error) {
+// publishes nothing. Like the wait, it continues through an outage, for at most limit. The caller must close the Release.
+func (r *Rollout) PrepareRelease(ctx context.Context, limit time.Duration) (*Release, error) {
+	var pause natskv.Backoff
+	for began := time.Now(); ; {
+		failover := r.Client.API().Attempt()
+		p, err := r.prepareRelease(ctx)
+		if err == nil || !natskv.Recoverable(err) || time.Since(began) >= limit {
+			return p, err
+		}
+		failover(err, false)
+		if !pause.Sleep(ctx) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func (r *Rollout) prepareRelease(ctx context.Context) (*Release, error) {
 	if !kv.ValidKey(r.Filter) {
 		return nil, kvclient.Explain(jetstream.ErrInvalidKey, r.Bucket, r.Filter)
 	}

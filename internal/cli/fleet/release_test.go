@@ -1,8 +1,15 @@
 package fleet
 
 import (
+	"bytes"
 	"errors"
+	"net"
+	"sync/atomic"
 	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
@@ -11,7 +18,7 @@ import (
 
 // release writes app.a as put --wait does.
 func (s *site) release(value string) (p *Release, revision uint64) {
-	p, err := (&Rollout{Client: s.Client, Bucket: "B", Filter: "app.a", Reports: "R", Hosts: []string{"a"}}).PrepareRelease(s.ctx)
+	p, err := (&Rollout{Client: s.Client, Bucket: "B", Filter: "app.a", Reports: "R", Hosts: []string{"a"}}).PrepareRelease(s.ctx, 0)
 	s.must(err)
 	s.t.Cleanup(p.Close)
 	revision, err = s.keys.PutString(s.ctx, "app.a", value)
@@ -62,5 +69,45 @@ func TestReleaseDistrustsARevisionThatItHasMissed(t *testing.T) {
 	s.put("app.a", "1")
 	if _, err := p.Wait(s.ctx, []byte("1"), revision, 0); cli.ExitCode(err) != cli.ExitUnavailable {
 		t.Errorf("a host has another value, but: %v", err)
+	}
+}
+
+// lossyDialer loses the first API request of its connections.
+type lossyDialer struct{ lost atomic.Bool }
+
+type lossyConn struct {
+	net.Conn
+	dialer *lossyDialer
+}
+
+func (d *lossyDialer) Dial(network, address string) (net.Conn, error) {
+	conn, err := net.Dial(network, address)
+	return lossyConn{conn, d}, err
+}
+
+func (c lossyConn) Write(p []byte) (int, error) {
+	// The server does not answer a subject outside the API, which the test has subscribed to.
+	if bytes.Contains(p, []byte("$JS.API.")) && !c.dialer.lost.Swap(true) {
+		p = bytes.Replace(p, []byte("$JS.API."), []byte("nowhere."), 1)
+	}
+	return c.Conn.Write(p)
+}
+
+func TestPrepareReleaseOutlastsALostRequest(t *testing.T) {
+	s := newSite(t)
+	for limit, want := range map[time.Duration]int{0: cli.ExitUnavailable, wait.Timeout: cli.ExitOK} {
+		c := s.connect(nats.SetCustomDialer(new(lossyDialer)))
+		_, err := c.Conn.SubscribeSync("nowhere.>")
+		s.must(err)
+		c.JS, err = jetstream.New(c.Conn.Conn, jetstream.WithDefaultTimeout(time.Second))
+		s.must(err)
+		c.Timeout = time.Second
+		p, err := (&Rollout{Client: c, Bucket: "B", Filter: "app.a", Reports: "R"}).PrepareRelease(s.ctx, limit)
+		if err == nil {
+			p.Close()
+		}
+		if cli.ExitCode(err) != want {
+			t.Errorf("with a limit of %s: %v", limit, err)
+		}
 	}
 }
