@@ -124,9 +124,7 @@ func (r run) stoppedService() { r.changeWhileStopped(pick(r, r.machines)) }
 // changeWhileStopped publishes while a service is down. A short wait fails, and a long one ends when the service is back.
 func (r run) changeWhileStopped(m *machine) {
 	m.stopService()
-	before := r.revision()
 	j := r.publish(r.change())
-	r.awaitWrite(before)
 	wait.For(r.t, "a wait to fail for "+m.name, func() error {
 		short := r.rollout("--wait 1s")
 		if code := short.finish(); code != cli.ExitGeneral || !strings.Contains(short.Log(), "failed on 1 host: "+m.name) {
@@ -142,14 +140,12 @@ func (r run) changeWhileStopped(m *machine) {
 }
 
 // overtake publishes a version, and has another writer change the key before that job can have ended.
-func (r run) overtake(write func(revision uint64)) *job {
-	m, before := pick(r, r.machines), r.revision()
+func (r run) overtake(write func()) *job {
+	m := pick(r, r.machines)
 	r.check(m.export.Signal(syscall.SIGSTOP))
 	first := r.publish(r.change())
-	revision := r.awaitWrite(before)
 	r.pause()
-	write(revision)
-	r.awaitWrite(revision)
+	write()
 	r.check(m.export.Signal(syscall.SIGCONT))
 	return first
 }
@@ -158,9 +154,9 @@ func (r run) racingJobs() {
 	var second *job
 	if r.IntN(3) == 0 {
 		r.t.Log("both publish the same")
-		r.overtake(func(uint64) { second = r.publish(r.latest, "--if-changed=false") }).succeeds()
+		r.overtake(func() { second = r.publish(r.latest, "--if-changed=false") }).succeeds()
 	} else {
-		r.overtake(func(uint64) { second = r.publish(r.change()) }).exits(cli.ExitConflict)
+		r.overtake(func() { second = r.publish(r.change()) }).exits(cli.ExitConflict)
 	}
 	second.succeeds()
 }
@@ -173,8 +169,9 @@ func (r run) must(format string, args ...any) {
 	})
 }
 
-func (r run) undo(revision uint64, to version) {
-	r.must("cleat kv rollback fleet %s --before %d --force", r.service.key, revision)
+// undo rolls the last write back.
+func (r run) undo(to version) {
+	r.must("cleat kv rollback fleet %s --before %d --force", r.service.key, r.revision())
 	r.latest = to
 }
 
@@ -182,14 +179,14 @@ func (r run) rollback() {
 	r.goodChange()
 	good := r.latest
 	pick(r, []func(){r.goodChange, r.badChange})()
-	r.undo(r.revision(), good)
+	r.undo(good)
 	r.rollout().succeeds()
 }
 
 func (r run) rollbackDuringWait() {
 	r.goodChange()
 	good := r.latest
-	r.overtake(func(revision uint64) { r.undo(revision, good) }).exits(cli.ExitConflict)
+	r.overtake(func() { r.undo(good) }).exits(cli.ExitConflict)
 	r.rollout().succeeds()
 }
 

@@ -52,6 +52,7 @@ func (g *group) publishFlawed(v version, f flaw) *job {
 	return g.put(files, version{}, nil)
 }
 
+// put returns once the key is written, and the job waits.
 func (g *group) put(files map[string]string, want version, flags []string) *job {
 	checkout := host{g.t, g.t.TempDir()}
 	checkout.writeTree("rules", files)
@@ -59,21 +60,24 @@ func (g *group) put(files map[string]string, want version, flags []string) *job 
 	if g.service.file != "" {
 		line = strings.Replace(line, "--dir rules/", "--file rules/"+g.service.file, 1)
 	}
-	return g.startJob(checkout.dir, line+" "+strings.Join(flags, " "), want)
+	// Like any write, the put itself fails if a failover loses its reply. CI then runs the job again.
+	for {
+		outages := g.outages.Load()
+		j := g.startJob(checkout.dir, line+" "+strings.Join(flags, " "), want)
+		err := j.Poll(jobTimeout, wait.Holds(func() bool { return strings.Contains(j.Log(), "waiting up to") }))
+		if err == nil {
+			return j
+		}
+		if outages%2 == 0 && outages == g.outages.Load() || j.finish() != cli.ExitUnavailable {
+			g.t.Fatalf("the put has failed: %v\n%s", err, j.Log())
+		}
+		g.t.Logf("a failover has hit the put:\n%s", j.Log())
+	}
 }
 
 // rollout starts a wait for the latest version.
 func (g *group) rollout(flags ...string) *job {
 	return g.startJob(g.dir, fmt.Sprintf("cleat kv rollout fleet %s --reports rollout --wait 2m %s", g.service.key, strings.Join(flags, " ")), g.latest)
-}
-
-// awaitWrite returns the key's revision once it is no longer the given one.
-func (g *group) awaitWrite(before uint64) (after uint64) {
-	wait.True(g.t, "the write", func() bool {
-		after = g.revision()
-		return after != before
-	})
-	return after
 }
 
 // finish returns the exit code. After 0 it asks every service, and only once: the job has left nothing to wait for.

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -33,7 +34,8 @@ type world struct {
 	busy           string // an address in use
 	readme, manual string
 
-	failover sync.Mutex // held while a server is down
+	failover sync.Mutex   // held while a server is down
+	outages  atomic.Int64 // counts their starts and ends, so it is odd during one
 }
 
 func newWorld(t *testing.T) *world {
@@ -155,7 +157,7 @@ func (g *group) retry(what string, request func(context.Context) error) {
 	})
 }
 
-// revision returns that of the group's key, or 0.
+// revision returns that of the group's key.
 func (g *group) revision() (revision uint64) {
 	g.retry("the key", func(ctx context.Context) error {
 		kv, err := g.js.KeyValue(ctx, "fleet")
@@ -165,8 +167,6 @@ func (g *group) revision() (revision uint64) {
 		entry, err := kv.Get(ctx, g.service.key)
 		if err == nil {
 			revision = entry.Revision()
-		} else if errors.Is(err, jetstream.ErrKeyNotFound) {
-			return nil
 		}
 		return err
 	})
@@ -212,6 +212,8 @@ func (g *group) killLeader(bucket string, outage func()) {
 		leader = g.cluster.Servers[i]
 		return nil
 	})
+	g.outages.Add(1)
+	defer g.outages.Add(1)
 	leader.Kill()
 	defer func() { // Also after a failure, for the other groups.
 		g.check(leader.Start())
