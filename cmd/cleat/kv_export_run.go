@@ -26,6 +26,7 @@ type exportRun struct {
 
 func (e exportRun) run(ctx context.Context) error {
 	host := e.newHost()
+	defer host.File.Claim.Close()
 	if e.reports != "" {
 		path, err := filepath.Abs(e.file)
 		if err != nil {
@@ -49,7 +50,8 @@ func (e exportRun) newHost() *apply.Host {
 	return &apply.Host{
 		Bucket: e.bucket,
 		File: export.File{Path: e.file, Dir: e.renderer.Dir, InPlace: e.inPlace, KeepInode: !e.watching, Suffix: e.checkSuffix,
-			Warn: func(err error) { note("warning: " + err.Error()) }},
+			Claim: &export.Claim{Key: e.bucket + " > " + e.renderer.Filter},
+			Warn:  func(err error) { note("warning: " + err.Error()) }},
 		Check: apply.Command{Line: e.check, Timeout: e.checkTimeout},
 		Exec:  e.exec.command(), Retry: true, Revert: e.reverting,
 		Written: e.written, Notify: note,

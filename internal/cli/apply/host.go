@@ -81,7 +81,9 @@ func (h *Host) OnChange(ctx context.Context, f *kvclient.Follower) error {
 }
 
 func (h *Host) policy(rewrite string) policy {
-	return policy{reloads: h.Exec.Line != "", retries: h.Retry, reverts: h.Revert, rewrite: rewrite}
+	// Without these flags, the command may be one of 0.8, whose service is free to rewrite its own file.
+	inspects := h.Reporter != nil && (h.File.InPlace || h.Revert)
+	return policy{reloads: h.Exec.Line != "", retries: h.Retry, reverts: h.Revert, inspects: inspects, rewrite: rewrite}
 }
 
 func (h *Host) untilSignal(ctx context.Context, m *machine, follow func(context.Context, func(Delivery) error) error) error {

@@ -9,6 +9,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/export"
 )
 
+// inspectInterval is how long an edit of the installed files can go unnoticed.
+const inspectInterval = 5 * time.Second
+
 // loop does the I/O of a machine. Its goroutine owns the machine. The watch, the check and the command each run beside it,
 // but it handles nothing else during an install or a restore, so the machine knows whether one fell into a run.
 type loop struct {
@@ -58,6 +61,8 @@ func (l *loop) run(ctx context.Context, follow func(deliver func(Delivery) error
 			return <-r.answer
 		})
 	}(ended)
+	inspections := time.NewTicker(inspectInterval)
+	defer inspections.Stop()
 	for {
 		for a := l.m.next(); a != nil; a = l.m.next() {
 			l.do(ctx, a)
@@ -85,6 +90,8 @@ func (l *loop) run(ctx context.Context, follow func(deliver func(Delivery) error
 			l.m.reloaded(textOf(failure))
 		case <-l.timer:
 			l.m.elapsed()
+		case <-inspections.C:
+			l.m.ticked()
 		case err = <-ended:
 			ended = nil
 			l.m.stop()
@@ -124,6 +131,8 @@ func (l *loop) do(ctx context.Context, a action) {
 		go func() { l.reloaded <- l.runReload(a.revision) }()
 	case restore:
 		l.restore()
+	case inspect:
+		l.m.inspected(l.File.Fingerprint(a.content))
 	case wait:
 		l.timer = time.After(a.Duration)
 	case remember:
@@ -180,6 +189,9 @@ func (l *loop) finish(ctx context.Context, r replacement) {
 		l.Written(l.m.latest.content)
 	case l.stale:
 		l.Notify(l.File.Path + " is current again")
+	}
+	if r.err == nil && !r.changed && l.m.good.content != nil && l.m.preempted() { // No install has saved a fallback.
+		l.warn("a failure will not be reverted", l.save(install{l.m.latest, l.m.good}))
 	}
 	l.started, l.stale = l.started || r.err == nil, r.err != nil
 	if l.request != nil {

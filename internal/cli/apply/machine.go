@@ -3,6 +3,7 @@
 package apply
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"time"
@@ -34,6 +35,7 @@ type (
 	install  struct{ next, good offer } // go on after checked; saved and finished follow before any other event
 	reload   struct{ revision uint64 }  // run the command; reloaded follows, at any time
 	restore  struct{}                   // put the fallback back; restored follows before any other event
+	inspect  struct{ offer }            // take the fingerprint of its files; inspected follows before any other event
 	wait     struct{ time.Duration }    // replace the timer; elapsed follows, at any time
 	remember struct{ export.Failure }   // store the failure
 	forget   struct{}                   // delete the fallback and the failure
@@ -61,10 +63,11 @@ const (
 
 // policy is the part of the flags that the machine needs.
 type policy struct {
-	reloads bool   // there is a command; otherwise every install is accepted
-	retries bool   // a failed run is repeated
-	reverts bool   // it requires the other two
-	rewrite string // tells the user how to write the keys again
+	reloads  bool   // there is a command; otherwise every install is accepted
+	retries  bool   // a failed run is repeated
+	reverts  bool   // it requires the other two
+	inspects bool   // an accepted version stops being applied when someone edits its files
+	rewrite  string // tells the user how to write the keys again
 }
 
 // machine decides what a host does next. The loop passes it each event, and then calls next until that returns nil.
@@ -86,6 +89,7 @@ type machine struct {
 	installed offer
 	service   service
 	trial     trial
+	edits     edits
 
 	good       offer // the last accepted version
 	applied    *uint64
@@ -102,6 +106,13 @@ type service struct {
 	outdated bool // the destination has changed during the run, so its result does not count
 	waiting  bool // for the timer, which also paces a failing restore
 	pause    time.Duration
+}
+
+// edits is what inspections have found since the installed version was accepted.
+type edits struct {
+	baseline string // the first fingerprint; it is taken after the run, because the command may change the files
+	found    bool
+	due      bool
 }
 
 // trial is the state of a revert. Its export.Trial is also on the disk.
@@ -177,7 +188,8 @@ func (m *machine) finished(changed, ok bool, reason string) {
 		return
 	}
 	// The first version always gets a run, because an earlier process may have ended before its own.
-	fresh := changed || m.files == unknown
+	fresh := changed || m.files == unknown || m.edits.found || m.preempted()
+	m.edits = edits{}
 	other := m.files != version || m.installed.id != m.latest.id
 	if fresh || other {
 		m.trial.final, m.trial.restoreDue, m.trial.stuck = m.secondTryDue(), false, ""
@@ -193,9 +205,35 @@ func (m *machine) finished(changed, ok bool, reason string) {
 	}
 }
 
+// preempted reports whether the latest version differs from the one that the service was last asked to load. If the
+// destination has it already, someone else has written it, perhaps without a reload.
+func (m *machine) preempted() bool {
+	loaded := m.installed.content
+	if m.files == fallback {
+		loaded = cmp.Or(m.good.content, loaded)
+	}
+	return !m.latest.content.Equal(loaded)
+}
+
+// ticked asks for an inspection.
+func (m *machine) ticked() { m.edits.due = true }
+
+// inspected takes a fingerprint. An edit is reported but stays, because it may be an operator's emergency fix.
+func (m *machine) inspected(fingerprint string) {
+	e := &m.edits
+	e.baseline, e.due = cmp.Or(e.baseline, fingerprint), false
+	switch differs := fingerprint != e.baseline; {
+	case differs && !e.found:
+		e.found = true
+		m.say("warning: revision %d is no longer applied, because %s", m.installed.version.Revision, m.edit())
+	case !differs && e.found: // The service may still run the edit.
+		m.replaced(version)
+	}
+}
+
 // replaced notes a change of the destination.
 func (m *machine) replaced(files holding) {
-	m.files = files
+	m.files, m.edits = files, edits{}
 	m.service = service{due: m.reloads && files != unknown, running: m.service.running, outdated: m.service.running}
 	if !m.reloads {
 		m.service.result = accepted
@@ -317,6 +355,9 @@ func (m *machine) next() action {
 			*t = trial{}
 			return forget{}
 		}
+		if m.inspects && (m.edits.due || m.edits.baseline == "") && !m.checking && !m.stopping {
+			return inspect{m.installed}
+		}
 	}
 	// A service that starts while no export runs must not meet an untested version.
 	if m.stopping && m.idle() && t.Fallback != nil && m.files != fallback && !t.abandoned {
@@ -358,6 +399,8 @@ func (m *machine) outcome() *fleet.Outcome {
 	case m.failures() > 0:
 		o.State = fleet.Retrying
 		o.Error = "the command failed: " + t.Failure.Cause + "; the host tries again once the command succeeds with the earlier version"
+	case m.edits.found:
+		o.State, o.Version, o.Error = fleet.CheckFailed, m.installed.version, m.edit()
 	case m.succeeded():
 		o.State, o.Version = fleet.Applied, m.installed.version
 	case m.files == version && m.service.result == failed && !m.reverts:
@@ -372,6 +415,8 @@ func (m *machine) outcome() *fleet.Outcome {
 func (m *machine) rejection() string {
 	return "the command failed twice: " + m.trial.Failure.Cause + "; " + m.rewrite
 }
+
+func (m *machine) edit() string { return "its files have been changed on the host; " + m.rewrite }
 
 func (m *machine) sayRejected(o offer) {
 	m.say("revision %d is rejected and reverted, because %s", o.version.Revision, m.rejection())

@@ -130,6 +130,8 @@ func (w *world) do(a action) {
 		} else {
 			w.m.restored(false, "")
 		}
+	case inspect:
+		w.m.inspected("sum of " + w.disk)
 	case wait:
 		w.timer = true
 		w.log("wait %s", a.Duration)
@@ -197,7 +199,11 @@ func (w *world) event(word string) {
 	case "break":
 		w.breaking = true
 	case "edit":
-		w.disk = "edited"
+		w.write("edited")
+	case "undo":
+		w.write(string(w.latest.content.Data))
+	case "look":
+		w.m.ticked()
 	case "outage":
 		w.m.withheld(w.latest.version, "")
 	case "deleted":
@@ -218,7 +224,7 @@ var (
 	silent    = policy{}
 	once      = policy{reloads: true}
 	retrying  = policy{reloads: true, retries: true}
-	reverting = policy{reloads: true, retries: true, reverts: true}
+	reverting = policy{reloads: true, retries: true, reverts: true, inspects: true}
 )
 
 // A case wants the trace of the events after "|". A report is its state, its revision, and the applied one.
@@ -245,7 +251,13 @@ func TestMachine(t *testing.T) {
 		{"a partial install", retrying, "1:a break | 2:b ok 2:b", "install mixed, CHECK FAILED 2/-, install b, run b"},
 		{"a stop lets the run finish", retrying, "1:a | stop ok", "APPLIED 1/1"},
 		{"and may have caused its failure", retrying, "1:a | stop fail", ""},
+		{"an edit that is published gets a run", retrying, "1:a ok edit | 2:edited ok", "run edited, APPLIED 2/2"},
 
+		{"also after a rejection", reverting, rejected + "ok edit | 3:edited ok", "run edited, APPLIED 3/3"},
+		{"an edit is reported", reverting, "1:a ok | look edit look look 2:a ok look", "CHECK FAILED 1/1, install a, run a, APPLIED 2/2"},
+		{"an undone edit gets a run", reverting, "1:a ok edit look | undo look ok", "run a, APPLIED 1/1"},
+		{"also if a write is first", reverting, "1:a ok edit look | undo 2:a ok", "run a, APPLIED 2/2"},
+		{"an install is no edit", reverting, "1:a ok slow 2:b | look pass look ok look", "install b, run b, APPLIED 2/2"},
 		{"a rejection", reverting, "1:a ok | 2:b fail ok fail ok 2:b",
 			"install b, run b, restore a, RETRYING 2/1, run a, install b, run b, restore a, RELOAD FAILED 2/1 reverted, run a"},
 		{"what was there at the start", reverting, "| 1:a fail", "install a, run a, restore old, RETRYING 1/-, run old"},
@@ -328,7 +340,7 @@ func TestMachineUnderRandomEvents(t *testing.T) {
 			case n < 13 && w.running:
 				w.endRun(serves() && n > 6)
 			case n < 16:
-				w.event("tick")
+				w.event([]string{"tick", "tick", "look"}[random.IntN(3)])
 			case n == 16:
 				w.crashIn = 1 + random.IntN(5)
 			case n == 17:

@@ -16,6 +16,7 @@ var (
 	errNoExchange = errors.New("the file system cannot exchange two directories in one step")
 	errInTheWay   = errors.New("the archive has a file in place of a directory that contains other files")
 	errInnerMount = errors.New("a mount point inside the directory cannot be changed")
+	errClaimed    = errors.New("the export of another key is running in the directory")
 	errUnusable   = errors.New("unusable") // of a record in a state directory
 	errReserved   = errors.New("the archive contains " + innerState + ", where --in-place keeps its state")
 )
@@ -52,7 +53,7 @@ func Reason(err error) string {
 			return known.Error() + "; see --in-place"
 		}
 	}
-	for _, known := range []error{errNoKey, errInTheWay, errInnerMount, errReserved, archive.ErrTooLarge, archive.ErrInvalid} {
+	for _, known := range []error{errNoKey, errInTheWay, errInnerMount, errReserved, errClaimed, archive.ErrTooLarge, archive.ErrInvalid} {
 		if errors.Is(err, known) {
 			return known.Error()
 		}

@@ -26,6 +26,8 @@ type merger struct {
 	directory
 	root  *os.Root
 	inner state
+
+	previousKey string // see claim
 }
 
 // stagedPrefix starts the name of a staged file.
@@ -42,6 +44,12 @@ func (f File) mergeTree(tree archive.Tree) (changed bool, err error) {
 func (f File) merge(l layout) (changed bool, err error) {
 	err = f.withMerger(func(m merger) (err error) {
 		completed := m.complete()
+		if m.previousKey != "" {
+			if err := m.takeOver(l); err != nil {
+				changed = completed
+				return err
+			}
+		}
 		changed, err = m.apply(l)
 		changed = changed || completed
 		return err
@@ -128,6 +136,9 @@ func (f File) withMerger(fn func(merger) error) error {
 		return err
 	}
 	defer lock.Close()
+	if m.previousKey, err = m.claim(); err != nil {
+		return err
+	}
 	defer m.unstage()
 	return fn(m)
 }

@@ -343,3 +343,49 @@ func TestAnySequenceOfTreesAndReverts(t *testing.T) {
 		})
 	}
 }
+
+func TestExportsOfTwoKeysKeepEachOthersFiles(t *testing.T) {
+	s := newInPlaceSite(t, "")
+	first, again, second := &Claim{Key: "B > a"}, &Claim{Key: "B > a"}, &Claim{Key: "B > second"}
+	for _, c := range []*Claim{first, again, second} {
+		defer c.Close()
+	}
+	s.Claim = first
+	s.merges("a=1 old=1 both=1", "a=1 both=1 old=1")
+	s.Claim = again
+	s.merges("a=1 both=1", "a=1 both=1")
+
+	s.Claim = second
+	if changed, err := s.Replace(parseTree("b=1")); changed || !errors.Is(err, errClaimed) {
+		t.Errorf("while the first export runs: %t, %v", changed, err)
+	}
+	s.has("a=1 both=1")
+
+	first.Close()
+	var warnings []error
+	s.Warn = func(err error) { warnings = append(warnings, err) }
+	s.merges("b=1 both=2", "a=1 b=1 both=2")
+	s.merges("c=1", "a=1 c=1")
+	if len(warnings) != 1 || !strings.Contains(warnings[0].Error(), s.at("a")) {
+		t.Errorf("want one warning of the leftover file: %v", warnings)
+	}
+}
+
+func TestFingerprintCoversOnlyTheExportsFiles(t *testing.T) {
+	s, c := newInPlaceSite(t, "a=1 d/ d/b=1"), parseTree("a=1 d/ d/b=1")
+	installed := s.Fingerprint(c)
+	for _, step := range []struct {
+		entries string
+		same    bool
+	}{{"other=1 d/other=1", true}, {"d/b=2", false}, {"d/b=1", true}} {
+		if s.add(step.entries); (s.Fingerprint(c) == installed) != step.same {
+			t.Errorf("after %s, want equal fingerprints: %t", step.entries, step.same)
+		}
+	}
+	file := File{Path: s.at("a")}
+	single := file.Fingerprint(&Content{})
+	s.must(os.Remove(file.Path))
+	if s.Fingerprint(c) == installed || file.Fingerprint(&Content{}) == single {
+		t.Error("a deleted file goes unnoticed")
+	}
+}

@@ -3,6 +3,7 @@
 package export
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -45,6 +46,12 @@ type Content struct {
 	Whole     bool     // it has every key that a shape names, except deleted ones
 	Omitted   []string // the quoted keys that a flat format cannot hold
 	Warnings  []Warning
+}
+
+// Equal reports whether two contents give the same files. nil equals nothing.
+func (c *Content) Equal(other *Content) bool {
+	return c != nil && other != nil && bytes.Equal(c.Data, other.Data) &&
+		maps.EqualFunc(c.Tree, other.Tree, func(a, b archive.Entry) bool { return a.Kind == b.Kind && bytes.Equal(a.Data, b.Data) })
 }
 
 // Warning names the keys that the file's reader may misread.

@@ -30,6 +30,7 @@ type File struct {
 	Path      string
 	Dir       bool                         // it is a directory, and each Content has a Tree
 	InPlace   bool                         // the directory stays, and its files are replaced one by one
+	Claim     *Claim                       // with InPlace; may be nil
 	KeepInode bool                         // keep a file's inode if there is no Check, or if a rename is impossible
 	Check     func(candidate string) error // validates new content in a temporary file or directory; may be nil
 	Suffix    string                       // ends the name of the file that Check gets; by default, the extension of Path

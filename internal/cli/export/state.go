@@ -27,6 +27,7 @@ const (
 const (
 	lockFile     = archive.StateLock // locked during an export
 	namesFile    = "names"           // what exports have written, and may therefore delete
+	claimFile    = "key"             // see Claim
 	pendingFile  = "pending"         // the layout of an unfinished change in place
 	fallbackFile = "fallback"        // see Trial
 	failureFile  = "failure"         // see Trial
