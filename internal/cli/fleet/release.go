@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -19,6 +21,9 @@ type Release struct {
 	rollout *Rollout
 	origin  *natskv.Bucket
 	watcher *natskv.Watcher // sees the writes that the key's history does not keep; nil after an interruption
+
+	before *natskv.Entry   // the key's entry before the write
+	past   map[uint64]bool // the answers of hadValue
 
 	value  []byte
 	equal  map[uint64]bool // the revisions that have the value: the awaited one, and its rewrites
@@ -64,14 +69,15 @@ func (r *Rollout) prepareRelease(ctx context.Context) (*Release, error) {
 	}
 	origin := r.start.origin
 	r.Bucket, r.start = origin.Name, nil // A write to a mirror reaches all hosts of its origin.
-	if _, err := origin.Latest(ctx, r.Filter); err != nil {
+	before, err := origin.Latest(ctx, r.Filter)
+	if err != nil {
 		return nil, kvclient.Explain(err, r.Bucket, r.Filter)
 	}
 	w, err := origin.Watch(ctx, natskv.WatchOptions{Filter: r.Filter, UpdatesOnly: true})
 	if err != nil {
 		return nil, kvclient.Explain(err, r.Bucket, r.Filter)
 	}
-	return &Release{rollout: r, origin: origin, watcher: w}, nil
+	return &Release{rollout: r, origin: origin, watcher: w, before: before, past: map[uint64]bool{}}, nil
 }
 
 // Close ends the watch of the key.
@@ -96,9 +102,43 @@ func (p *Release) Wait(ctx context.Context, value []byte, revision uint64, limit
 			if row.Revision != nil && *row.Revision < p.newest && !p.equal[*row.Revision] && !row.Dead() {
 				rows[i].State = Pending
 			}
+			if row.failure == "" {
+				continue
+			}
+			// A repeated job must not pass because the host that has failed on its value has gone offline.
+			if had, err := p.hadValue(ctx, *row.Revision); err != nil {
+				return err
+			} else if had {
+				rows[i].State, rows[i].Skipped = row.failure, false
+			}
 		}
 		return nil
 	})
+}
+
+// hadValue reports whether the key had the awaited value at a revision. It returns false if the bucket no longer knows.
+func (p *Release) hadValue(ctx context.Context, revision uint64) (had bool, err error) {
+	had, known := p.past[revision]
+	switch key := p.rollout.Filter; {
+	case known:
+	case p.equal[revision]:
+		had = true
+	case revision == p.before.Revision:
+		had = !p.differs(p.before)
+	case p.origin.Retains():
+		var entries []api.PastEntry
+		entries, _, err = p.origin.ReadAt(ctx, key, &api.ReadAtRequest{Revision: &revision})
+		had = len(entries) == 1 && !entries[0].Deleted && !entries[0].Erased && bytes.Equal(entries[0].Value, p.value)
+	default:
+		var e *natskv.Entry
+		e, err = p.origin.Revision(ctx, key, revision)
+		had = err == nil && !p.differs(e)
+	}
+	if natskv.Recoverable(err) || ctx.Err() != nil {
+		return false, cmp.Or(err, ctx.Err())
+	}
+	p.past[revision] = had
+	return had, nil
 }
 
 // checkKey fails unless all writes to the key since the awaited one are equal to it.

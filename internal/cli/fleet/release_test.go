@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/test/wait"
@@ -109,5 +110,40 @@ func TestPrepareReleaseOutlastsALostRequest(t *testing.T) {
 		if cli.ExitCode(err) != want {
 			t.Errorf("with a limit of %s: %v", limit, err)
 		}
+	}
+}
+
+func TestRepeatedReleaseDoesNotSkipAHostThatFailedOnItsValue(t *testing.T) {
+	for name, c := range map[string]struct {
+		bucket  jetstream.KeyValueConfig
+		repeats int // for which the bucket knows the failed revision
+	}{
+		"plain":     {jetstream.KeyValueConfig{}, 1},
+		"history":   {jetstream.KeyValueConfig{History: 5}, 2},
+		"retention": {jetstream.KeyValueConfig{Metadata: map[string]string{api.MetadataRetain: "1h"}}, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t)
+			c.bucket.Bucket = "B"
+			_, err := s.JS.UpdateKeyValue(s.ctx, c.bucket)
+			s.must(err)
+			s.put("app.a", "bad")
+			stop := s.follow(Export{Host: "a", Bucket: "B", Keys: "app.a", Watching: true})
+			s.followAs(s.connect(), Export{Host: "b", Bucket: "B", Keys: "app.a", Watching: true}, "never")
+			s.expect(s.rollout(), "a check failed, b applied", cli.ExitGeneral)
+			stop()
+			release := func(value string, code int) {
+				t.Helper()
+				p, revision := s.release(value)
+				p.rollout.Hosts, p.rollout.SkipOffline = nil, true
+				if rows, err := p.Wait(s.ctx, []byte(value), revision, wait.Timeout); cli.ExitCode(err) != code {
+					t.Errorf("%s at revision %d: %+v, %v", value, revision, rows, err)
+				}
+			}
+			for range c.repeats {
+				release("bad", cli.ExitGeneral)
+			}
+			release("corrected", cli.ExitOK)
+		})
 	}
 }

@@ -65,6 +65,10 @@ func (r *Rollout) Rows(ctx context.Context) ([]Row, error) {
 		}
 		row := newRow(rep, r.start.progress(rep))
 		row.Skipped = r.SkipOffline && row.State == Offline
+		if v, origin := rep.Version, r.start.origin; row.Skipped && (rep.State.failed() || rep.State == Retrying) &&
+			v.Filter == r.Filter && rep.Bucket == origin.Name && v.Epoch == origin.History.ID {
+			row.failure = rep.State
+		}
 		row.stale = rep.revision <= r.start.reports.Info.State.LastSeq
 		rows, answered[rep.Host] = append(rows, row), true
 	}

@@ -28,7 +28,8 @@ type Row struct {
 	Later      bool    `json:"later"`   // the report is about a version that was written after the rollout's start
 	Skipped    bool    `json:"skipped"` // a wait with SkipOffline does not count the export
 
-	stale bool // the report is older than the rollout
+	stale   bool  // the report is older than the rollout
+	failure State // of a skipped export, on an earlier revision of exactly the rollout's keys; otherwise ""
 }
 
 // progress is how a report's version compares with the one at the start of a rollout.
