@@ -230,6 +230,7 @@ type LeafInfoJSON struct {
 	Compression   string        `json:"compression,omitempty"`       // only nats-server sends it
 	ChecksKeys    bool          `json:"cleat_checks_keys,omitempty"` // see LeafConnectJSON
 	ChecksLocks   bool          `json:"cleat_checks_locks,omitempty"`
+	ChecksIncr    bool          `json:"cleat_checks_incr,omitempty"`
 	Content       bool          `json:"cleat_content,omitempty"` // likewise
 	APILevel      int           `json:"api_lvl,omitempty"`
 	Import        *LeafSubjects `json:"import,omitempty"` // the subjects that the dialing server may receive
@@ -268,6 +269,7 @@ type LeafConnectJSON struct {
 	Compression   string   `json:"compress_mode,omitempty"`      // only nats-server sends it
 	ChecksKeys    bool     `json:"cleat_checks_keys,omitempty"`  // the sender authorizes the keys in its users' $JS.API.CLEAT requests
 	ChecksLocks   bool     `json:"cleat_checks_locks,omitempty"` // that includes the lock requests
+	ChecksIncr    bool     `json:"cleat_checks_incr,omitempty"`  // and increments, even without a domain
 	Content       bool     `json:"cleat_content,omitempty"`      // the sender reports which messages may carry a bucket's data
 }
 

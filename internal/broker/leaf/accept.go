@@ -181,6 +181,9 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	if !connect.Hub && !connect.ChecksLocks {
 		c.perms.receiveKeys.RefuseLocks()
 	}
+	if !connect.Hub && !connect.ChecksIncr {
+		c.perms.receiveKeys.DistrustIncrements()
+	}
 	c.closeDuplicates()
 	c.client.Send(nil, string(c.infoLine(&wire.LeafInfoJSON{
 		ConnectInfo: true, RemoteAccount: id.Account, SystemAccount: c.client.Account() == o.Broker.System(),
@@ -204,7 +207,7 @@ func (c *conn) infoLine(i *wire.LeafInfoJSON) []byte {
 	i.Proto, i.Headers, i.AuthRequired, i.MaxPayload = tracingProtocol, !o.NoHeaders, true, int64(c.PayloadMax())
 	i.JetStream, i.Domain, i.APILevel, i.Cluster = o.JetStream, o.Domain, o.APILevel, o.Cluster
 	i.Host, i.Port = o.Listen.Host, port(c.svc.Addr())
-	i.ClientID, i.Nonce, i.ChecksKeys, i.ChecksLocks, i.Content = c.id, c.nonce, true, true, true
+	i.ClientID, i.Nonce, i.ChecksKeys, i.ChecksLocks, i.ChecksIncr, i.Content = c.id, c.nonce, true, true, true, true
 	i.TLSRequired = o.Listen.TLS != nil
 	i.TLSVerify = i.TLSRequired && o.Listen.TLS.Config().ClientAuth == tls.RequireAndVerifyClientCert
 	i.LeafURLs = c.svc.clusterURLs()

@@ -64,6 +64,9 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	if r.Hub && !info.ChecksLocks {
 		c.perms.receiveKeys.RefuseLocks()
 	}
+	if r.Hub && !info.ChecksIncr {
+		c.perms.receiveKeys.DistrustIncrements()
+	}
 	c.start(info.JetStream)
 	return nil
 }
@@ -125,7 +128,8 @@ func (c *conn) connectLine(u *url.URL) ([]byte, error) {
 	connect := wire.LeafConnectJSON{
 		Version: o.Version, ServerID: o.ServerID, Name: o.ServerName, Domain: o.Domain, Cluster: o.origin(), Hub: r.Hub,
 		Headers: c.headers, JetStream: o.JetStream, DenyPub: r.DenyImports, Isolate: r.AskIsolate,
-		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol, ChecksKeys: true, ChecksLocks: true, Content: true,
+		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol, ChecksKeys: true, ChecksLocks: true,
+		ChecksIncr: true, Content: true,
 	}
 	if u.User != nil {
 		connect.User = u.User.Username()

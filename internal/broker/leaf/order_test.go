@@ -139,7 +139,7 @@ func TestIncrementsStayBehindDeferredWrites(t *testing.T) {
 		{Source: "$JS.hub.API.$KV.>", To: []broker.Destination{{Subject: "$KV.>", Weight: 100}}},
 		{Source: "$JS.hub.API.CLEAT.>", To: []broker.Destination{{Subject: "$JS.API.CLEAT.>", Weight: 100}}},
 	})
-	increments, l := store(hub.a, "$JS.API.CLEAT.INCR.>"), dialRaw(t, hub, `,"cleat_checks_keys":true,"cleat_checks_locks":true`)
+	increments, l := store(hub.a, "$JS.API.CLEAT.INCR.>"), dialRaw(t, hub, `,"cleat_checks_keys":true,"cleat_checks_locks":true,"cleat_checks_incr":true`)
 	l.send("LMSG $JS.hub.API.$KV.b.k inbox 1\r\n5")
 	l.send("LMSG $JS.hub.API.CLEAT.INCR.b.k inbox 2\r\n{}")
 	l.send("LMSG $JS.hub.API.CLEAT.INCR.other.k inbox 2\r\n{}")

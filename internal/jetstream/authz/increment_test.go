@@ -45,6 +45,10 @@ func TestIncrementNeedsBothReadAndWrite(t *testing.T) {
 func TestIncrementOverLeafConnections(t *testing.T) {
 	const request = "$JS.hub.API." + api.IncrementSubject + "b."
 	var old, unchecked Link
+	old.DistrustIncrements()
+	if old.Admit(request+"k", nil, nil).Refused || !old.Admit(api.Prefix+api.IncrementSubject+"b.k", nil, nil).Refused {
+		t.Error("a leaf node of 0.8 must be refused exactly the increments without a domain")
+	}
 	old.RefuseLocks()
 	unchecked.Unchecked(clientWith(t, nil), "edge")
 	if !old.Admit(request+"k", nil, nil).Refused || !unchecked.Admit(request+"k", nil, nil).Refused {

@@ -26,7 +26,7 @@ type Link struct {
 	unchecked string
 	user      Sender
 
-	refusesLocks bool
+	refusesLocks, distrustsIncrements bool
 }
 
 // NewLink returns the Link for a leaf connection of an account, with the given deny list. Invalid entries match
@@ -57,14 +57,22 @@ func (l *Link) RefuseLocks() { l.refusesLocks = true }
 
 var errLocksUnchecked = api.ErrLockUnsupported.With("the leaf node does not check its users' lock requests; upgrade it to cleat 0.6")
 
-// errIncrementsUnchecked is for a cleat leaf node that may pass on requests that it does not know. With this code,
-// clients fall back to standard requests.
+// DistrustIncrements marks the link as receiving from a leaf node that does not know increments.
+func (l *Link) DistrustIncrements() { l.distrustsIncrements = true }
+
+// missesIncrement reports whether r is an increment that an older cleat leaf node has passed on without a check. cleat
+// 0.6 to 0.8 refuse it to a restricted user only if it names a domain.
+func (l *Link) missesIncrement(r *Request) bool {
+	return l.distrustsIncrements && l.unchecked == "" && r.kind != nil && r.kind.reveals && (l.refusesLocks || r.prefix == api.Prefix)
+}
+
+// errIncrementsUnchecked has the code on which clients fall back to standard requests.
 var errIncrementsUnchecked = &api.Error{Code: 412, ErrCode: api.ErrRequiredAPILevel.ErrCode,
 	Description: "the leaf node does not check its users' increments; upgrade it"}
 
 // Admit authorizes a message that is about to cross the link. The caller has checked its subject against the deny list.
 func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
-	if l.by.rights == nil && (l.unchecked == "" && !l.refusesLocks || !strings.Contains(subj, ".CLEAT.")) {
+	if l.by.rights == nil && (l.unchecked == "" && !l.refusesLocks && !l.distrustsIncrements || !strings.Contains(subj, ".CLEAT.")) {
 		return v
 	}
 	r, ok := Parse(subj, hdr, body)
@@ -77,7 +85,7 @@ func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
 	if l.refusesLocks && strings.HasPrefix(r.subject, api.Prefix+api.LockSubject) {
 		refused = errLocksUnchecked
 	}
-	if l.refusesLocks && l.unchecked == "" && r.kind != nil && r.kind.reveals {
+	if l.missesIncrement(&r) {
 		refused = errIncrementsUnchecked
 	}
 	if refused == nil && l.unchecked != "" && r.extension() {
