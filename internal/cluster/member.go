@@ -14,7 +14,7 @@ import (
 func (s *Stream) start(cfg replica.Config) error {
 	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.Log, s.c.opts.Logger, s.c.opts.LogKept
 	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
-	cfg.ApplyAhead, cfg.Electable = true, s.electable
+	cfg.ApplyAhead, cfg.Electable, cfg.TimeoutOnly = true, s.electable, s.c.opts.TimeoutOnly
 	cfg.Budget = &s.tenant.streams
 	cfg.Leases = s.c.leaseConfig(cfg.Machine)
 	if m, ok := cfg.Machine.(*stream.Stream); ok {

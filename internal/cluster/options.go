@@ -108,6 +108,9 @@ type Options struct {
 	// default.
 	LogKept uint64
 
+	// TimeoutOnly is replica.Config.TimeoutOnly, for simulations.
+	TimeoutOnly bool
+
 	// ShardsPerAccount is the number of goroutines that run one account's replicas; 0 derives it from the CPUs.
 	ShardsPerAccount int
 

@@ -43,6 +43,10 @@ func (l requestLane) Responsive(server uint64) bool {
 	return l.Peers.Responsive(server) && !l.view().Of(server).Sidelined
 }
 
+func (l requestLane) Silent(server uint64) bool {
+	return l.Peers.Reachable(server) && !l.Peers.Responsive(server)
+}
+
 func (l requestLane) Ask(to uint64, flow peer.Flow, kind peer.Kind, head, body []byte) error {
 	return l.AskPeer(to, peer.LaneRequests, flow, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
 }

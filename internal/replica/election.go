@@ -17,14 +17,18 @@ type candidate struct {
 	slowTicks  int    // how long this leader's disk has delayed the group; see considerTransfer
 	transfers  uint64 // leadership transfers attempted for that reason
 
+	gone         uint64      // the leader whose loss has set campaignAt, or 0
+	heardOnShard uint64      // heardLead in ticks of the shard, which continue while the group is quiesced
+	earlyPreVote *pb.Message // see keepPreVote
+
 	// Raft does not campaign while a committed membership change is unapplied. deferred is the MsgTimeoutNow or MsgHup
 	// that Raft ignored for that reason. resumeCampaign repeats it, but only while the term is still deferredTerm.
 	deferred     *pb.Message
 	deferredTerm uint64
 }
 
-// PeerGone records that a member's process is known to be dead. If that member was the leader, the followers forget it
-// and elect another without waiting for a timeout. Only the goroutine that owns the replica may call it.
+// PeerGone records that a member's process is dead or its host has vanished. If that member was the leader, the followers
+// forget it and elect another without waiting for a timeout. Only the goroutine that owns the replica may call it.
 func (c *candidate) PeerGone(member uint64) {
 	// Ask Raft for the leader instead of reading r.lead, which is stale if a new leader appeared earlier in this
 	// iteration of the shard's loop.
@@ -33,7 +37,7 @@ func (c *candidate) PeerGone(member uint64) {
 	}
 	if err := c.r.raft.ForgetLeader(); err == nil {
 		c.r.lead = c.r.raft.BasicStatus().Lead // Update now, or a tick in this turn would cancel the campaign.
-		c.campaignAt = c.r.ticks + 1 + campaignStagger*c.rank(member)
+		c.gone, c.campaignAt = member, c.r.ticks+1+campaignStagger*c.ahead(member)
 		c.r.shard.mark(c.r)
 	}
 }
@@ -100,11 +104,21 @@ const campaignStagger = 3
 // reject the pre-vote.
 const openedDelay = 3
 
-// rank returns the number of voters whose id is lower than this member's. The argument is the id of a voter to leave
-// out, or 0.
-func (c *candidate) rank(without uint64) (n uint64) {
+// rank returns the number of voters whose id is lower than this member's.
+func (c *candidate) rank() (n uint64) {
 	for _, id := range c.r.conf.GetVoters() {
-		if id != without && id < c.r.cfg.ID {
+		if id < c.r.cfg.ID {
+			n++
+		}
+	}
+	return n
+}
+
+// ahead returns the number of voters that campaign before this member after the loss of a leader. It leaves out the
+// given ones, and those whose servers are silent.
+func (c *candidate) ahead(without ...uint64) (n uint64) {
+	for _, id := range c.r.conf.GetVoters() {
+		if id < c.r.cfg.ID && !slices.Contains(without, id) && c.silence(id) <= silentTicks {
 			n++
 		}
 	}
@@ -115,7 +129,7 @@ func (c *candidate) rank(without uint64) (n uint64) {
 // is rotated by group id to spread leaders across servers.
 func (c *candidate) slot() uint64 {
 	n := uint64(len(c.r.conf.GetVoters()))
-	return (c.rank(0) + uint64(c.r.cfg.Group)) % max(n, 1) * campaignStagger
+	return (c.rank() + uint64(c.r.cfg.Group)) % max(n, 1) * campaignStagger
 }
 
 // Campaign starts an election without waiting for a tick, if this member is the preferred first leader (Status.Early)
@@ -142,7 +156,7 @@ func (c *candidate) awaitsVotes() bool {
 // leader of a new group, it has just been opened, or its leader is known to be dead.
 func (c *candidate) campaignFirst() {
 	if c.r.lead != 0 {
-		c.campaignAt, c.led = 0, true
+		c.campaignAt, c.gone, c.led = 0, 0, true
 	}
 	fresh := c.r.cfg.First && c.r.applied == GenesisIndex && !c.awaitsVotes()
 	due := c.campaignAt != 0 && c.r.ticks >= c.campaignAt
@@ -157,7 +171,8 @@ func (c *candidate) campaignFirst() {
 }
 
 // campaignInstead starts an election in response to a pre-vote request from a member whose log is too short to win.
-// This member's log is more recent, so it campaigns now instead of waiting for its own staggered start.
+// This member's log is more recent, so it campaigns now instead of waiting for its own staggered start. Among
+// five, several members may have a more recent log and would split the vote, so they keep their order, a tick apart.
 func (c *candidate) campaignInstead(m *pb.Message) {
 	leaderless := c.r.lead == 0 || c.r.lead != c.r.cfg.ID && c.r.ticks-c.heardLead > electionTicks
 	if m.GetType() != pb.MsgPreVote || !leaderless || c.r.failed != nil || c.r.cfg.LogOnly || !slices.Contains(c.r.conf.GetVoters(), c.r.cfg.ID) {
@@ -169,6 +184,10 @@ func (c *candidate) campaignInstead(m *pb.Message) {
 	}
 	term, err := c.r.log.Term(last)
 	if err != nil || m.GetLogTerm() > term || m.GetLogTerm() == term && m.GetIndex() >= last {
+		return
+	}
+	if n := c.ahead(c.gone, m.GetFrom()); n > 0 && c.gone != 0 && c.campaignAt != 0 {
+		c.campaignAt = min(c.campaignAt, c.r.ticks+1+n)
 		return
 	}
 	c.campaign()

@@ -67,7 +67,7 @@ func (f *flow) noteReceived(member uint64) {
 		}
 	}
 	if member == f.r.lead {
-		f.r.candidate.heardLead = f.r.ticks
+		f.r.candidate.noteLeaderHeard()
 	}
 }
 

@@ -251,6 +251,7 @@ func (s *Shard) receive(r *Replica, m *pb.Message) {
 		r.grantor.grant(from, request)
 	} else if !r.reads.answerRead(m) {
 		r.step(m)
+		r.candidate.keepPreVote(m)
 		r.candidate.campaignInstead(m)
 		r.tellCommitted(m)
 	}

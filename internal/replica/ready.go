@@ -221,7 +221,7 @@ func (r *Replica) setConf(c *pb.ConfState) {
 func (r *Replica) noteLeader(s *raft.SoftState) {
 	changed := r.lead != s.Lead
 	if changed {
-		r.candidate.heardLead = r.ticks
+		r.candidate.noteLeaderHeard()
 		fresh := pipeline{depth: r.cfg.PipelineDepth}
 		r.reads.pipeline, r.inflight.pipeline = fresh, fresh // Round times depend on where the leader is.
 	}

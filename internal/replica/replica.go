@@ -117,6 +117,10 @@ type Config struct {
 	// it transfers leadership. It runs on the owner's goroutine. Nil accepts every voter.
 	Electable func(member uint64) bool
 
+	// TimeoutOnly makes the member wait for Raft's election timeout when its leader vanishes, as cleat 0.8 does. It lets a
+	// simulator mix both timings.
+	TimeoutOnly bool
+
 	// Owner is whatever the opener wants to find again through Replica.Owner.
 	Owner any
 }
@@ -313,6 +317,7 @@ func (r *Replica) tick() {
 	r.quiescence.considerQuiescing()
 	r.tickRaft()
 	r.guard.tickGuard()
+	r.candidate.forgetVanishedLeader()
 	r.candidate.campaignFirst()
 	r.candidate.forgetRemovedLeader()
 	r.candidate.leaveIfCutOff()

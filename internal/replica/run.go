@@ -61,10 +61,20 @@ func (s *Shard) Run(ctx context.Context) {
 			continue
 		}
 		now := time.Now()
-		missed := int(now.Sub(last) / TickInterval)
+		s.Advance(now.Sub(last))
 		last = now
-		for range max(1, min(missed, missedTicksMax)) {
-			s.Turn(true)
+	}
+}
+
+// Advance runs the turn of a tick that comes elapsed after the previous one. If the shard has missed ticks, it makes up
+// for some. Messages may then be waiting unread, or the other servers may be starved too, so the silence up to now is no
+// sign of a vanished leader. Only the shard's driver may call it.
+func (s *Shard) Advance(elapsed time.Duration) {
+	ticks := max(1, min(uint64(elapsed/TickInterval), missedTicksMax))
+	for range ticks {
+		if ticks > 1 {
+			s.stalled = s.ticks.Load()
 		}
+		s.Turn(true)
 	}
 }

@@ -52,6 +52,7 @@ type Shard struct {
 	replicas     map[wal.GroupID]*Replica
 	order        []*Replica    // of replicas, by opening
 	ticks        atomic.Uint64 // written by the owner alone
+	stalled      uint64        // the last tick that came late; see Advance
 	ticking      []*Replica    // those that do not rest, and some that just began to
 	homes        []home        // servers that were heard of
 	dirty        []*Replica

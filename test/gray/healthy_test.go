@@ -9,8 +9,10 @@ import (
 	"flag"
 	"fmt"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -145,6 +147,29 @@ func (c *cluster) checkUnmoved(t *testing.T, clients *clients, replicas []string
 	return nil
 }
 
+var termMetric = regexp.MustCompile(`(?m)^cleat_raft_group_term\{.*group="([^"]*)".*\} (\d+)$`)
+
+// terms returns the highest Raft term of each group. Every election raises it by one, whether or not it finds a leader.
+func (c *cluster) terms(t *testing.T) map[string]int {
+	terms := map[string]int{}
+	for _, s := range c.Servers {
+		var page string
+		wait.For(t, "the metrics of "+s.Name, func() (err error) {
+			page, err = s.Get("/metrics")
+			return err
+		})
+		for _, m := range termMetric.FindAllStringSubmatch(page, -1) {
+			term, err := strconv.Atoi(m[2])
+			check(t, err)
+			terms[m[1]] = max(terms[m[1]], term)
+		}
+	}
+	if len(terms) == 0 {
+		t.Fatal("the metrics have no Raft terms")
+	}
+	return terms
+}
+
 // An overloaded machine slows all servers, which is no reason to move anything or to lose a lock.
 func TestOverload(t *testing.T) {
 	effort.Long(t)
@@ -157,6 +182,7 @@ func TestOverload(t *testing.T) {
 	locks.Add(lockledger.Contender{Form: lockledger.Library, Key: "contended", TTL: 10 * time.Second, Hold: 5 * time.Second})
 	locks.Add(lockledger.Contender{Form: lockledger.Command, Key: "contended", TTL: 10 * time.Second, Hold: 5 * time.Second})
 	locks.AwaitTurns()
+	before := c.terms(t)
 	var busy []*process.Program
 	for range *hogs {
 		busy = append(busy, process.Background(t, exec.Command("sh", "-c", "while :; do :; done")))
@@ -166,6 +192,11 @@ func TestOverload(t *testing.T) {
 		p.Kill()
 	}
 	wait.For(t, "the clients", clients.current)
+	elections := 0
+	for group, term := range c.terms(t) {
+		elections += term - before[group]
+	}
+	t.Logf("result: elections=%d groups=%d hogs=%d duration=%s", elections, len(before), *hogs, *overloadFor)
 	locks.AwaitTurns()
 	if lost := clients.lostLocks(t) + locks.Finish().Lost; lost > 0 {
 		t.Errorf("%d locks lost", lost)

@@ -31,7 +31,8 @@ const epochMin = 25 * time.Millisecond
 // epoch once the outcomes of all other commands are known. If that takes longer than drainTimeout, the epoch is
 // abandoned.
 type sentEpoch struct {
-	count atomic.Int32 // commands of this epoch in flight; changed under the lock
+	count  atomic.Int32             // commands of this epoch in flight; changed under the lock
+	silent func(server uint64) bool // see Network.Silent; nil counts as false
 
 	sync.Mutex
 	dest    destination
@@ -53,8 +54,9 @@ func (e *sentEpoch) drained() bool {
 	return e.drainedLocked(time.Now())
 }
 
-// drainedLocked reports whether no commands are in flight. Once their replies have been awaited for drainTimeout, it
-// gives up on them and returns true; those commands are then never resent.
+// drainedLocked reports whether no commands are in flight. Once their replies have been awaited for drainTimeout, or if
+// their server has been silent for longer anyway, it gives up on them and returns true; those commands are then never
+// resent.
 func (e *sentEpoch) drainedLocked(now time.Time) bool {
 	if e.count.Load() == 0 {
 		return true
@@ -62,7 +64,7 @@ func (e *sentEpoch) drainedLocked(now time.Time) bool {
 	if e.since.IsZero() {
 		e.since = now
 	}
-	if now.Sub(e.since) < drainTimeout {
+	if now.Sub(e.since) < drainTimeout && (e.silent == nil || !e.silent(e.dest.to)) {
 		return false
 	}
 	e.floor, e.ended = max(e.floor, e.last), true

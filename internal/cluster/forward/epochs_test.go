@@ -94,3 +94,14 @@ func testSentEpochKeepsOrder(t *testing.T) {
 		t.Error("who waits behind others that were given up: 1 and 2, not 3")
 	}
 }
+
+func TestSilentServerIsNotAwaited(t *testing.T) {
+	for _, silent := range []uint64{1, 2} {
+		e := sentEpoch{silent: func(server uint64) bool { return server == silent }}
+		e.add(destination{to: 1, term: 1}, time.Now())
+		e.last = 7
+		if moved := e.add(destination{to: 2, term: 2}, e.started); moved != (silent == 1) || e.overtaken(7) != moved {
+			t.Errorf("server %d is silent: the next epoch has begun: %t; the command is given up: %t", silent, moved, e.overtaken(7))
+		}
+	}
+}

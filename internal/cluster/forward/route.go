@@ -78,6 +78,7 @@ type Route struct {
 func (r *Router) NewRoute(id uint64, g Group) *Route {
 	rt := &Route{router: r, id: id, group: g}
 	rt.hint.Store(&leadership{})
+	rt.sent.silent = r.net.Silent
 	rt.queue.offer, rt.queue.setWaiting = rt.offer, func(waits bool) { r.setWaiting(rt, waits) }
 	return rt
 }

@@ -53,6 +53,7 @@ type node struct {
 func (n *node) Self() uint64             { return n.self }
 func (n *node) Reachable(s uint64) bool  { return s != n.cutFrom }
 func (n *node) Responsive(s uint64) bool { return n.Reachable(s) }
+func (n *node) Silent(uint64) bool       { return false }
 func (n *node) Flush(uint64)             { n.w.frames, n.queued = append(n.w.frames, n.queued...), nil }
 func (n *node) Status() Status           { return n.status }
 func (n *node) Servers() []uint64        { return []uint64{1, 2, 3} }

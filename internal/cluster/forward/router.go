@@ -56,6 +56,7 @@ type Network interface {
 	Self() uint64
 	Reachable(server uint64) bool
 	Responsive(server uint64) bool                   // reachable, and has sent something recently
+	Silent(server uint64) bool                       // reachable, but has sent no liveness message for a second
 	Told(server uint64, name string) json.RawMessage // the value of a feature in the server's handshake
 
 	// Ask sends a frame that expects a reply. After an error nothing was sent; peer.ErrFull means that the send queue is
