@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -92,15 +91,8 @@ type expiryRead struct {
 	skips bool // see Stream.ReadSkipping
 }
 
-const (
-	// backlogAfter is how long a removal runs before the reads that can skip expired messages stop waiting for it.
-	backlogAfter = 500 * time.Millisecond
-
-	// The messages that one command expires, so that it delays other writes by no more than tens of milliseconds.
-	expireStep      = 1024
-	expireStepRocks = 256
-	retainedCost    = 4 // divides them in a retention window, where each removal also adds and trims records
-)
+// backlogAfter is how long a removal runs before the reads that can skip expired messages stop waiting for it.
+const backlogAfter = 500 * time.Millisecond
 
 // errBacklog ends a round of expiry that has left expired messages.
 var errBacklog = errors.New("cluster: more messages have expired")
@@ -226,12 +218,7 @@ func (s *Stream) expireFor(length time.Duration) error {
 	for began := time.Now(); ; {
 		limit, command := uint64(stream.ExpireMax), stream.EncodeExpire()
 		if s.c.Understands(meta.FormatSteps) {
-			if limit = expireStep; s.Config().Engine() == api.StorageRocksDB {
-				limit = expireStepRocks
-			}
-			if s.Config().Retain() > 0 {
-				limit /= retainedCost
-			}
+			limit = stream.StepSizesOf(s.Config()).Expiries
 			limit = min(limit+2*s.expiry.written.Load(), stream.ExpireMax) // A write can expire twice: as a value and as a marker.
 			command = stream.EncodeExpireSome(limit)
 		}

@@ -72,6 +72,9 @@ func (s *Stream) configure() {
 			// The command is idempotent, and the maintenance loop repeats it after a failure.
 			_ = r.Propose(stream.EncodeTrackVanished(), WaiterFunc(func(any, error) {}))
 		}
+		if m.NeedsWindowStep() && s.c.Understands(meta.FormatShortSteps) { // Likewise.
+			_ = r.Propose(stream.EncodeWindowStep(stream.StepSizesOf(&a.Config).Window), WaiterFunc(func(any, error) {}))
+		}
 		return
 	}
 	if !s.configuring.CompareAndSwap(false, true) {
@@ -85,6 +88,9 @@ func (s *Stream) configure() {
 	// An editor shows that the format is recorded, even if this server has yet to notice.
 	next.Events, next.Editor = a.Editor != "" || s.c.Understands(meta.FormatEvents), a.Editor
 	next.Stepwise = s.c.Understands(meta.FormatSteps)
+	if s.c.Understands(meta.FormatShortSteps) {
+		next.Stepwise, next.WindowStep = true, stream.StepSizesOf(&a.Config).Window
+	}
 	next.Leases = s.c.Understands(meta.FormatLeases)
 	next.Writers = a.Config.MayHoldWriters() && s.c.Understands(meta.FormatAudit)
 	next.Retains = next.Config.Retain() > 0 && s.c.Understands(meta.FormatRetain)

@@ -17,14 +17,9 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-const (
-	// keysExaminedMax bounds the keys that one range read visits, so that skipping a long run of delete markers cannot
-	// block a worker.
-	keysExaminedMax = 100_000
-	// keysDeletedMax bounds the keys that one Raft command of a delete by filter visits, so that puts continue during a
-	// large delete.
-	keysDeletedMax = 1000
-)
+// keysExaminedMax bounds the keys that one range read visits, so that skipping a long run of delete markers cannot block a
+// worker.
+const keysExaminedMax = 100_000
 
 // keysCall is a request about the keys of a bucket that match a filter.
 type keysCall struct {
@@ -128,7 +123,7 @@ func (c keysCall) remove() {
 		block = header.Add(block, api.HeaderMessage, req.Message)
 	}
 	block = stream.WithWriter(block, c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client))
-	keys := &stream.Purge{Filter: c.filter, After: c.prefix + req.After, Seq: req.Revision, Most: keysDeletedMax}
+	keys := &stream.Purge{Filter: c.filter, After: c.prefix + req.After, Seq: req.Revision, Most: stream.StepSizesOf(c.cs.Config()).Markers}
 	c.proposeMarkers(c.cs, c.deleteCommand(keys, block), func(r *stream.Result) {
 		if r.Republish != nil {
 			c.svc.acks.Republish(c.account.broker, r.Republish)

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -114,13 +115,14 @@ func TestDeleteByFilterContinues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startServer(t, nil)
 		s.create(keyBucket("b", audited))
-		for i := range keysDeletedMax + 5 {
+		step := stream.StepSizesOf(s.cluster.Stream("$G", "KV_b").Config()).Markers
+		for i := range step + 5 {
 			s.publish(fmt.Sprintf("$KV.b.k.%04d", i), "", "v")
 		}
 		time.Sleep(time.Second)
 		first := askKeys[api.DeleteKeysResponse](s, api.DeleteKeysSubject, "k.*", api.DeleteKeysRequest{Message: "why"})
 		rest := askKeys[api.DeleteKeysResponse](s, api.DeleteKeysSubject, "k.*", api.DeleteKeysRequest{After: first.Next, Revision: first.Revision})
-		if first.Keys != keysDeletedMax || rest.Keys != 5 || rest.Next != "" {
+		if first.Keys != step || rest.Keys != 5 || rest.Next != "" {
 			t.Errorf("the steps are %+v and %+v", first, rest)
 		}
 		s.restart()

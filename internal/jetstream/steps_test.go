@@ -5,6 +5,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -23,6 +25,42 @@ func (c *largestChange) Changed(_ storage.Reader, events []stream.Event) {
 		}
 	}
 	c.Store(max(c.Load(), n))
+}
+
+// Package stream tests the work of a command with these sizes, and this test that the server proposes no larger ones.
+func TestRemovalsFollowTheStepSizes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys, settings = 600, `"max_msgs_per_subject":1,"allow_rollup_hdrs":true,"metadata":{"cleat.retain":"1h"}`
+		s := startServer(t, nil)
+		s.create(`{"name":"KV_b","subjects":["$KV.b.>"],"max_age":600000000000,` + settings + "}")
+		s.create(`{"name":"KV_m","mirror":{"name":"KV_b"},` + settings + "}")
+		for i := range keys {
+			s.publish(fmt.Sprint("$KV.b.purged.", i), "", "v")
+			s.publish(fmt.Sprint("$KV.b.expired.", i), "", "v")
+		}
+		time.Sleep(10 * time.Second)
+		origin, mirror := s.cluster.Stream("$G", "KV_b").Machine(), s.cluster.Stream("$G", "KV_m").Machine()
+		largest := map[*stream.Stream]*largestChange{origin: {}, mirror: {}}
+		for m, observer := range largest {
+			if err := m.Observe(observer, nil, nil); err != nil {
+				t.Fatal(err)
+			}
+			defer m.Unobserve(observer)
+		}
+		expect := func(m *stream.Stream, left, step uint64) {
+			t.Helper()
+			if n := uint64(largest[m].Swap(0)); n != step || m.State().Msgs != left {
+				t.Errorf("%s: %d keys are left after steps of %d, want %d and %d", m.Config().Name, m.State().Msgs, n, left, step)
+			}
+		}
+		sizes := stream.StepSizesOf(origin.Config())
+		s.request("$JS.API.STREAM.PURGE.KV_b", "", `{"filter":"$KV.b.purged.>"}`)
+		time.Sleep(10 * time.Second)
+		expect(origin, keys, sizes.Removals)
+		expect(mirror, keys, uint64(sizes.Mirrored))
+		time.Sleep(10 * time.Minute)
+		expect(origin, 0, sizes.Expiries)
+	})
 }
 
 func TestLargeRequestsTakeSteps(t *testing.T) {
@@ -54,7 +92,7 @@ func TestLargeRequestsTakeSteps(t *testing.T) {
 		if reply := s.request("$JS.API."+c.subject, "", c.body); !strings.Contains(reply.data, c.want) {
 			t.Errorf("%s: got %v, want %s", c.subject, reply, c.want)
 		}
-		if n := largest.Swap(0); n > purgeMost {
+		if n := largest.Swap(0); n > 1024 {
 			t.Errorf("%s: one log entry had %d removals", c.subject, n)
 		}
 	}

@@ -24,6 +24,13 @@ type KeyLister interface {
 	ListKeys(filter, after string, fn func(subject string, seq uint64, plainTime int64) bool)
 }
 
+// SubjectBounder is a Tx whose search for subjects can end at a given one. Subjects continues to the next match, past any
+// number of removed subjects and of those that do not match.
+type SubjectBounder interface {
+	// SubjectsThrough is Subjects for the subjects up to and including last.
+	SubjectsThrough(filters []string, after, last string, fn func(subject string, s SubjectState) bool)
+}
+
 // HeaderReader is a Frozen that can tell much of its messages without reading them, which is all that a list of keys needs.
 type HeaderReader interface {
 	// HeadersOnly lets Load, LoadBatch and Scan omit the data from now on, where that saves work. Message.Omitted has

@@ -53,6 +53,10 @@ type Configure struct {
 	// bucket keeps a changelog.Vanished.
 	Stepwise bool `json:"stepwise,omitempty"`
 
+	// WindowStep is set from meta.FormatShortSteps on, with Stepwise. One log entry then erases or trims only about that
+	// many records of the retention window, beyond those that it adds.
+	WindowStep uint64 `json:"window_step,omitempty"`
+
 	// Events is set from meta.FormatEvents on. A bucket then records the edit, with Editor as its encoded api.Writer.
 	Events bool   `json:"events,omitempty"`
 	Editor string `json:"editor,omitempty"`

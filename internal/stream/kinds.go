@@ -80,6 +80,10 @@ const (
 	// last configured before meta.FormatSteps.
 	KindTrackVanished Kind = 56
 
+	// KindWindowStep sets Configure.WindowStep, for a bucket that was last configured before meta.FormatShortSteps:
+	// | step uvarint |.
+	KindWindowStep Kind = 57
+
 	KindBranch Kind = 63 // start a new history: | JSON of Branch |
 	KindRetire Kind = 64 // stop or resume the writes to a stream that was never written to: | token uvarint | stop 1 |
 	KindFollow Kind = 65 // record which history a mirror or source copies: | JSON of Follow |
@@ -222,6 +226,7 @@ func init() {
 		KindKeyPurge:      {name: "KeyPurge", format: 12, work: usuallyCheap, stores: never, apply: (*apply).applyKeyPurge},
 		KindExpireSome:    {name: "ExpireSome", format: 12, stores: never, apply: (*apply).expireSome},
 		KindTrackVanished: {name: "TrackVanished", format: 12, stores: never, apply: (*apply).applyTrackVanished},
+		KindWindowStep:    {name: "WindowStep", format: 15, stores: never, apply: (*apply).applyWindowStep},
 		KindBranch:        {name: "Branch", format: 12, stores: never, apply: (*apply).applyBranch},
 		KindRetire:        {name: "Retire", format: 12, stores: never, apply: (*apply).retire},
 		KindFollow:        {name: "Follow", format: 12, stores: never, auxiliary: followGrowth, apply: (*apply).follow},

@@ -130,9 +130,9 @@ func (a *apply) trim(old *settings) error {
 }
 
 // eachSubject calls fn, which may change the stream, for the subjects that match the filters and are greater than
-// after.
-func (a *apply) eachSubject(filters []string, after string, fn func(subj string, s storage.SubjectState) error) error {
-	const batch = 1024
+// after. It lists up to expected subjects at a time.
+func (a *apply) eachSubject(filters []string, after string, expected uint64, fn func(subj string, s storage.SubjectState) error) error {
+	batch := int(min(max(expected, 1), 1024))
 	type found struct {
 		name  string
 		state storage.SubjectState
@@ -235,7 +235,7 @@ func (a *apply) purgeSome(p Purge) (purged uint64, rest *Purge, err error) {
 		purged, err = a.removeFirst(nil, p.Seq, p.Most)
 	} else {
 		visited := uint64(0)
-		err = a.eachSubject([]string{p.Filter}, p.After, func(subj string, _ storage.SubjectState) error {
+		err = a.eachSubject([]string{p.Filter}, p.After, p.Most, func(subj string, _ storage.SubjectState) error {
 			seqs := a.oldest(subj, p.Seq, p.Most-purged)
 			purged += uint64(len(seqs))
 			if err := a.removeSeqs(subj, seqs); err != nil {
@@ -276,7 +276,7 @@ func (a *apply) purgeMatching(p Purge) (purged uint64, err error) {
 		return a.removeFirst(filters, p.Seq, limit)
 	}
 	// By subject, so that the cost follows what matches.
-	err = a.eachSubject(filters, "", func(subj string, _ storage.SubjectState) error {
+	err = a.eachSubject(filters, "", limit, func(subj string, _ storage.SubjectState) error {
 		seqs := a.oldest(subj, p.Seq, limit)
 		purged += uint64(len(seqs))
 		return a.removeSeqs(subj, seqs)

@@ -2,6 +2,7 @@ package stream
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"math"
 	"time"
@@ -54,6 +55,7 @@ func (a *apply) setRetention(w *changelog.Window) {
 		}
 		a.retainer = &retainer{Tx: a.tx, a: a, archive: changelog.NewWriter(a.tx, w)}
 		a.tx, a.retainer.archive.Observer = a.retainer, a.retainer
+		a.retainer.archive.Limit(a.set.windowStep())
 	}
 	a.s.observers.changes.retainer = a.retainer
 }
@@ -139,9 +141,9 @@ func (t *retainer) purge(p Purge, r *Result) (end func()) {
 	return func() {
 		if t.erasing != "" && r.Rest == nil {
 			upTo := uint64(math.MaxUint64)
-			if kept, _, ok := t.NextSeq([]string{t.erasing}, 0); p.Seq > 0 {
+			if p.Seq > 0 {
 				upTo = p.Seq - 1
-			} else if ok {
+			} else if kept, _, ok := t.NextSeq([]string{t.erasing}, 0); ok {
 				upTo = kept - 1
 			} else if p.Keep > 0 {
 				upTo = 0 // A compaction whose marker is already gone.
@@ -219,12 +221,12 @@ func (t *retainer) finish() (*changelog.Window, error) {
 	}
 	archive := t.archive
 	t.archive = nil
-	switch {
+	switch step := cmp.Or(t.a.set.windowStep(), stepRemovals); {
 	case !t.a.set.Stepwise:
 	case t.maintains:
-		archive.Pace(stepRemovals)
+		archive.Pace(step)
 	default:
-		archive.Pace(writeStepRemovals)
+		archive.Pace(min(step, writeStepRemovals))
 	}
 	return archive.Finish(t.a.stamp-int64(t.a.set.retainFor), t.a.set.retainBytes)
 }

@@ -127,7 +127,7 @@ func (a *apply) setTrimming(record []byte) {
 // it returns the last subject that is done, and errEnough.
 func (a *apply) trimHistories(after string, limit uint64) (string, error) {
 	keep, budget := uint64(a.set.Config.MaxMsgsPerSubject), limit*visitsPerRemoval
-	err := a.eachSubject(nil, after, func(subj string, s storage.SubjectState) error {
+	err := a.eachSubject(nil, after, budget, func(subj string, s storage.SubjectState) error {
 		excess := s.Msgs - min(s.Msgs, keep)
 		n := min(excess, budget/visitsPerRemoval)
 		if n > 0 {

@@ -73,6 +73,8 @@ const (
 
 	FormatSteps = 12 // large removals take small steps, and buckets track them for strict resumes
 
+	FormatShortSteps = 15 // a bucket's configuration limits the work on its retention window per log entry
+
 	FormatHistories = 12 // a stream records where its history branched
 
 	FormatInvitations = 14 // a server says whether a configured route has made it call

@@ -40,6 +40,25 @@ func (x *Index) Subjects(filters []string, after string, fn func(string, storage
 	}
 }
 
+// SubjectsThrough implements storage.SubjectBounder.
+func (x *Index) SubjectsThrough(filters []string, after, last string, fn func(string, storage.SubjectState) bool) {
+	w := search.Walk(filters, after, func() search.SubjectCursor { return boundedCursor{x.SubjectCursor(), last} })
+	for w.Next() {
+		if !fn(w.Key(), w.State()) {
+			return
+		}
+	}
+}
+
+// boundedCursor ends after the subject last.
+type boundedCursor struct {
+	search.SubjectCursor
+	last string
+}
+
+func (c boundedCursor) Seek(key string) bool { return c.SubjectCursor.Seek(key) && c.Key() <= c.last }
+func (c boundedCursor) Next() bool           { return c.SubjectCursor.Next() && c.Key() <= c.last }
+
 // SubjectSeqs calls fn for the sequences of a subject.
 func (x *Index) SubjectSeqs(subject string, from uint64, fn func(uint64) bool) {
 	if l, i, ok := x.subjects.find(subject, &x.seqs); ok {

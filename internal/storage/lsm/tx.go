@@ -351,6 +351,20 @@ func (t *tx) Subjects(filters []string, after string, fn func(string, storage.Su
 	v.subjects(filters, after, fn)
 }
 
+// SubjectsThrough implements storage.SubjectBounder.
+func (t *tx) SubjectsThrough(filters []string, after, last string, fn func(string, storage.SubjectState) bool) {
+	v := t.view()
+	defer t.done(v)
+	w := search.Walk(filters, after, func() search.SubjectCursor {
+		return &subjectCursor{v: v, it: v.iter(v.kind(kindSubject), v.text(kindSubject, last+"\x00"))}
+	})
+	for w.Next() {
+		if v.err != nil || !fn(w.Key(), w.State()) {
+			return
+		}
+	}
+}
+
 func (t *tx) SubjectSeqs(subject string, from uint64, fn func(uint64) bool) {
 	s, ok := t.Subject(subject)
 	if !ok {

@@ -16,6 +16,7 @@ const (
 	auxKey    = "retain/k/"     // + escaped subject | 0 | inverted revision: empty; the key index, newest first
 	auxQueue  = "retain/q/"     // + position: revision uvarint; the queue before the archive was Linked
 	auxBatch  = "retain/b/"     // + after | position, both of the last removal: see batch.encode
+	auxParked = "retain/e/"     // + escaped subject | 0 | inverted revision: see erasure.encode
 )
 
 // recordOverhead is charged for the keys and index entries of a record.
@@ -35,6 +36,7 @@ type Archive struct {
 	err error
 
 	masks   []erasure // applied to every record that is read
+	masked  bool      // so are the parked erasures
 	unsaved batch     // the end of the queue, during a change
 	scratch batch
 
@@ -66,6 +68,8 @@ type Window struct {
 	headAfter   uint64    // no batch has a remaining removal from before this revision
 	intactFrom  uint64    // records from this position on were never rewritten, so the queue has their size
 	erasures    []erasure // oldest first
+	parked      uint64    // the number of further erasures; see archive_backlog.go
+	unparked    string    // the key of the last one that moved to erasures; stored only while parked > 0
 
 	// ahead caches the first batches of the queue from one log entry to the next. It is not stored, and its elements
 	// never change.
@@ -110,6 +114,10 @@ func (w *Window) encode(b []byte) []byte {
 	for _, n := range [...]uint64{w.batchedFrom, w.headAfter, w.intactFrom} {
 		b = binary.AppendUvarint(b, n)
 	}
+	if w.parked > 0 {
+		b[0] |= 8
+		b = fields.AppendBytes(binary.AppendUvarint(b, w.parked), w.unparked)
+	}
 	for i := range w.erasures {
 		b = w.erasures[i].encode(b)
 	}
@@ -129,6 +137,9 @@ func LoadWindow(r storage.Reader) (*Window, error) {
 	w.Time, w.Configured, w.headTime = d.Varint(), d.Varint(), d.Varint()
 	if w.Linked {
 		w.batchedFrom, w.headAfter, w.intactFrom = d.Uvarint(), d.Uvarint(), d.Uvarint()
+		if flags&8 != 0 {
+			w.parked, w.unparked = d.Uvarint(), string(d.Bytes())
+		}
 		for len(d.B) > 0 && !d.Bad {
 			w.erasures = append(w.erasures, decodeErasure(&d))
 		}
@@ -146,7 +157,7 @@ func OpenArchive(r storage.Reader) *Archive {
 	if err != nil || w == nil || !w.Recording {
 		return nil
 	}
-	return &Archive{Window: *w, r: r, masks: w.erasures}
+	return &Archive{Window: *w, r: r, masks: w.erasures, masked: w.parked > 0}
 }
 
 // Err returns the first error that any method encountered. After an error, the methods' results are invalid.
@@ -214,6 +225,9 @@ func (a *Archive) decode(seq uint64, b []byte) (rec Record, ok bool) {
 		if a.masks[i].covers(&rec) {
 			rec.erase()
 		}
+	}
+	if a.masked && !rec.Is(Erased) && a.parkedCovers(&rec) {
+		rec.erase()
 	}
 	return rec, !d.Bad
 }

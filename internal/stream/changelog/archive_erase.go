@@ -3,13 +3,15 @@ package changelog
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Limits on the keys and records that the purge of retained values visits, so that a large purge does not block the
-// shard.
+// shard. Released logs replay with them, so they never change; Writer.Limit lowers them.
 const (
 	eraseMax     = 4096 // per log entry
 	eraseMin     = 64   // granted to each new purge, so that small ones complete immediately
@@ -48,10 +50,16 @@ func decodeErasure(d *fields.Reader) erasure {
 // Erase erases the retained values with revisions up to upTo for the keys that match the filter. The caller must
 // already have removed those messages from the engine.
 func (w *Writer) Erase(filter string, upTo uint64) {
-	if w.eraseBudget += eraseMin; !w.Linked || len(w.erasures) == erasuresMax {
+	e := erasure{filter: filter, upTo: min(upTo, w.tx.State().LastSeq)}
+	if w.stepped && w.Linked {
+		w.eraseInSteps(e)
+		return
+	}
+	w.eraseBudget += eraseMin
+	if !w.Linked || len(w.erasures) >= erasuresMax {
 		w.eraseBudget = math.MaxInt / 2
 	}
-	if e := (erasure{filter: filter, upTo: min(upTo, w.tx.State().LastSeq)}); !w.advance(&e) {
+	if !w.advance(&e) {
 		w.erasures = append(w.erasures, e)
 	}
 }
@@ -60,6 +68,10 @@ func (w *Writer) Erase(filter string, upTo uint64) {
 func (w *Writer) continueErasures() {
 	for len(w.erasures) > 0 && w.advance(&w.erasures[0]) {
 		w.erasures = w.erasures[1:]
+		if w.parked > 0 {
+			w.eraseBudget = max(w.eraseBudget-1, 0) // An erasure may find nothing left to do.
+			w.unpark()
+		}
 	}
 }
 
@@ -73,8 +85,7 @@ func (w *Writer) advance(e *erasure) bool {
 			}
 		}
 		if len(keys) == 0 && !listed {
-			keys = w.Keys(e.filter, e.key, erasePageMax)
-			listed = len(keys) < erasePageMax
+			keys, listed = w.nextKeys(e.filter, e.key, min(w.eraseBudget/2+1, erasePageMax))
 		}
 		if len(keys) == 0 {
 			return true
@@ -82,6 +93,53 @@ func (w *Writer) advance(e *erasure) bool {
 		e.key, e.next, keys = keys[0], e.upTo, keys[1:]
 	}
 	return false
+}
+
+// nextKeys returns the first of the keys that Keys would, at most limit, and reports whether those are all. It returns
+// none only at the end. The size of the result affects only the cost of an erasure.
+//
+// The engine has just lost these keys, so a search for its next match could pass all of them in every log entry. The key
+// index therefore says how far to search.
+func (w *Writer) nextKeys(filter, after string, limit int) (keys []string, all bool) {
+	const passedPerKey = 8
+	for len(keys) == 0 && !all {
+		last, passed := "", 0
+		w.subjects(filter, after, func(subj string) bool {
+			if subject.Match(filter, subj) {
+				keys = append(keys, subj)
+			}
+			passed++
+			if len(keys) == limit || passed == passedPerKey*limit {
+				last = subj
+			}
+			return last == ""
+		})
+		all = last == ""
+		if !subject.HasWildcard(filter) {
+			last, all = filter, true
+		}
+		keys = append(keys, w.storedKeys(filter, after, last, limit)...)
+		slices.Sort(keys)
+		keys, after = slices.Compact(keys), last
+	}
+	return keys[:min(limit, len(keys))], all && len(keys) < limit
+}
+
+// storedKeys returns up to limit matching keys of the engine in (after, last]. An empty last is no bound.
+func (w *Writer) storedKeys(filter, after, last string, limit int) (keys []string) {
+	add := func(subj string, _ storage.SubjectState) bool {
+		if last != "" && subj > last {
+			return false
+		}
+		keys = append(keys, subj)
+		return len(keys) < limit
+	}
+	if tx, ok := w.tx.(storage.SubjectBounder); ok && last != "" {
+		tx.SubjectsThrough([]string{filter}, after, last, add)
+	} else {
+		w.tx.Subjects([]string{filter}, after, add)
+	}
+	return keys
 }
 
 // eraseKey erases records of the current key within the budget. It sets e.next to 0 when none are left.

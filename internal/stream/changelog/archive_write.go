@@ -27,6 +27,7 @@ type Writer struct {
 	key    []byte // see recordKey
 
 	eraseBudget int
+	stepped     bool   // see Limit
 	spared      uint64 // the part of trimMax that is used only to keep the window from growing; see Pace
 }
 
@@ -146,7 +147,7 @@ func (w *Writer) rewrite(rec *Record, done Flags, change func(*Record)) {
 
 // Pace makes Finish work off at most that many records of a backlog, from a shorter window or an unfinished purge.
 func (w *Writer) Pace(records int) {
-	w.eraseBudget, w.spared = min(w.eraseBudget, records), uint64(trimMax-records)
+	w.eraseBudget, w.spared = min(w.eraseBudget, records), uint64(trimMax-min(records, trimMax))
 }
 
 // Finish completes the changes for one Raft log entry. It continues unfinished purges and drops the oldest records:
@@ -170,7 +171,7 @@ func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
 	if err := w.Err(); err != nil {
 		return nil, fmt.Errorf("changelog: update the retention window: %w", err)
 	}
-	if !w.Recording && w.head == w.tail {
+	if !w.Recording && w.head == w.tail && w.parked == 0 {
 		w.tx.DeleteAux(auxWindow)
 		return nil, nil
 	}

@@ -1,0 +1,78 @@
+package stream
+
+import (
+	"encoding/binary"
+	"math"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// StepSizes are the limits that a server puts into the commands of large operations, so that each log entry takes a
+// few milliseconds of CPU time (ADR 99). Apply reads them only from commands, so they can change between releases.
+type StepSizes struct {
+	Removals uint64 // messages that a purge removes
+	Expiries uint64 // messages that an expiry removes
+	Markers  uint64 // keys that a delete by filter visits
+	Mirrored int    // keys whose removal a mirror repeats
+	Window   uint64 // see Configure.WindowStep
+}
+
+// StepSizesOf returns the limits for a stream. A removal costs more on rocksdb, and with a retention window, where it
+// also adds a record.
+func StepSizesOf(cfg *api.StreamConfig) StepSizes {
+	rocks, retains := cfg.Engine() == api.StorageRocksDB, cfg.Retain() > 0
+	var s StepSizes
+	switch {
+	case rocks && retains:
+		s = StepSizes{Removals: 64, Markers: 128, Mirrored: 16, Window: 64}
+	case rocks:
+		s = StepSizes{Removals: 160, Markers: 160, Mirrored: 64, Window: 64}
+	case retains:
+		s = StepSizes{Removals: 250, Markers: 400, Mirrored: 48, Window: 192}
+	default:
+		s = StepSizes{Removals: 1000, Markers: 500, Mirrored: 128, Window: 192}
+	}
+	s.Expiries = min(s.Removals, s.Markers)
+	if cfg.SubjectDeleteMarkerTTL > 0 { // Each also stores a marker.
+		s.Expiries /= 2
+	}
+	if history := cfg.MaxMsgsPerSubject; history > 1 { // The removal of a key takes its whole history.
+		s.Mirrored = min(s.Mirrored, max(1, int(int64(s.Removals)/history)))
+	}
+	return s
+}
+
+// NeedsWindowStep reports whether the stream has a retention window and lacks a KindWindowStep command. Any goroutine may
+// call it.
+func (s *Stream) NeedsWindowStep() bool {
+	set := s.settings.Load()
+	return set != nil && set.WindowStep == 0 && s.window.Load() != nil
+}
+
+// EncodeWindowStep returns a KindWindowStep command. step must be positive.
+func EncodeWindowStep(step uint64) []byte {
+	return binary.AppendUvarint([]byte{byte(KindWindowStep)}, step)
+}
+
+func (a *apply) applyWindowStep(body []byte, _ *Result) error {
+	step, n := binary.Uvarint(body)
+	if n <= 0 || step == 0 {
+		return errCommand
+	}
+	if a.set == nil {
+		return nil
+	}
+	a.beginSteps() // Only a Stepwise stream's leader continues an erasure without pauses.
+	set := *a.set
+	set.WindowStep = step
+	a.saveSettings(&set)
+	return nil
+}
+
+// windowStep returns Configure.WindowStep, or 0 if set is nil.
+func (set *settings) windowStep() int {
+	if set == nil {
+		return 0
+	}
+	return int(min(set.WindowStep, math.MaxInt32))
+}
