@@ -73,6 +73,7 @@ func exampleCommands() [][]byte {
 		(&Acquire{Subject: key, ID: "i", Lease: lease, Value: "v"}).Encode(true),
 		(&Release{Subject: key, ID: "i", Writer: "w", Abandon: lease, Scope: "s", Token: 2, Final: true}).Encode(true),
 		EncodeLockSweep(),
+		EncodeIncrement(key, nil, -2),
 	}
 }
 
