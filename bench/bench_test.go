@@ -65,10 +65,11 @@ func TestTableShowsRatiosOfRoundsAndOnlyUnanimousWinners(t *testing.T) {
 	add(memory, nil, []float64{5})
 	addRounds(r, "a/b", systems[2], cpu, 0.1, 0.1, 0.1, 0.1, 0.1)
 	addRounds(r, "a/c", systems[0], cpu, 1, 1, 1, 2, 10)
-	got := r.markdown(table{rows: []row{
+	all := table{rows: []row{
 		newRow("lost", "a/b", rate), newRow("won", "a/b", cpu), newRow("disputed", "a/b", p99), newRow("too few", "a/b", wait),
 		newRow("tied", "a/b", requests), newRow("failed", "a/b", memory), {title: "per", step: "a/b", metric: cpu, per: "a/c"},
-	}}, r.published(), "cleat 1.0")
+	}}
+	got := r.markdown(all, r.published(), "cleat 1.0", r.ratioCell)
 	const want = `| 5 rounds | cleat 1.0 | etcd |
 |---|--:|--:|
 | lost | 20,000 | **50,000**; 0.5× (0.25–0.8) |
@@ -81,6 +82,17 @@ func TestTableShowsRatiosOfRoundsAndOnlyUnanimousWinners(t *testing.T) {
 `
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+	if plain := r.markdown(all, r.published(), "cleat 1.0", r.plainCell); !strings.Contains(plain, "| lost | 20,000 | **50,000** |\n") || strings.ContainsAny(plain, "×(") {
+		t.Errorf("a cell of the manual has more than one figure:\n%s", plain)
+	}
+	for _, th := range themes {
+		svg, err := r.chart(all, th)
+		for _, text := range []string{">lost<", ">won (less is better)<", ">etcd<", ">50,000<", ">failed<"} {
+			if err != nil || !strings.Contains(string(svg), text) {
+				t.Errorf("the chart%s lacks %s: %v", th.suffix, text, err)
+			}
+		}
 	}
 }
 

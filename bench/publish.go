@@ -6,14 +6,12 @@ import (
 	"debug/buildinfo"
 	"errors"
 	"fmt"
-	"html"
 	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
-	"slices"
 	"strings"
 )
 
@@ -43,7 +41,7 @@ func (r *results) publish(root string, with setup) error {
 				kept.WriteString(p.section(t.name))
 				continue
 			}
-			p.replace(t.name, r.markdown(t, r.published(), with.cleat))
+			p.replace(t.name, r.markdown(t, r.published(), with.cleat, r.plainCell))
 			rewritten++
 		}
 	}
@@ -57,8 +55,10 @@ func (r *results) publish(root string, with setup) error {
 	if manual.replace("method", method); manual.err != nil || readme.err != nil {
 		return errors.Join(manual.err, readme.err)
 	}
-	if r.complete(throughput) {
-		err = os.WriteFile(filepath.Join(root, "docs", "benchmarks.svg"), []byte(r.chart(throughput)), 0o644)
+	for name, t := range map[string]table{"benchmarks": throughput, "headline": headline} {
+		if r.complete(t) {
+			err = errors.Join(err, r.writeCharts(filepath.Join(root, "docs", name), t))
+		}
 	}
 	return errors.Join(err, manual.write(), readme.write())
 }
@@ -149,42 +149,4 @@ func (p *page) section(name string) string {
 func (p *page) replace(name, content string) {
 	from, to := p.bounds(name)
 	p.text = p.text[:from] + content + p.text[to:]
-}
-
-// The chart follows the reader's color scheme, and has its own background so that it is legible on any page.
-const chartStyle = `<style>
-text { font: 12px sans-serif; fill: #1f2328 } .title { font-weight: 600 } .paper { fill: #ffffff } .peer { fill: #afb8c1 } .cleat { fill: #0969da }
-@media (prefers-color-scheme: dark) { text { fill: #f0f6fc } .paper { fill: #0d1117 } .peer { fill: #656c76 } .cleat { fill: #58a6ff } }
-</style>
-`
-
-// chart draws a table of rates as bars, in two columns of panels. Each panel has its own scale.
-func (r *results) chart(t table) string {
-	const panelWidth, panelHeight, barLeft, barMax = 440, 110, 165, 205
-	var b strings.Builder
-	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" role="img">`+"\n%s", 2*panelWidth, (len(t.rows)+1)/2*panelHeight+10, chartStyle)
-	b.WriteString(`<rect class="paper" width="100%" height="100%"/>` + "\n")
-	for i, row := range t.rows {
-		fmt.Fprintf(&b, `<g transform="translate(%d,%d)"><text class="title" x="16" y="24">%s</text>`+"\n", i%2*panelWidth, i/2*panelHeight, html.EscapeString(row.title))
-		var medians []float64
-		for _, s := range r.published() {
-			if samples := r.of(row, s); len(samples) > 0 {
-				medians = append(medians, samples.median())
-			}
-		}
-		for j, s := range r.published() {
-			samples := r.of(row, s)
-			if len(samples) == 0 {
-				continue
-			}
-			class, y, width := "peer", 34+18*j, barMax*samples.median()/slices.Max(medians)
-			if s.kind == cleat {
-				class = "cleat"
-			}
-			fmt.Fprintf(&b, `<text x="16" y="%d">%s</text><rect class="%s" x="%d" y="%d" width="%.0f" height="14"/><text x="%.0f" y="%[1]d">%[8]s</text>`+"\n",
-				y+11, html.EscapeString(s.name), class, barLeft, y, width, barLeft+width+6, figure(samples.median()))
-		}
-		b.WriteString("</g>\n")
-	}
-	return b.String() + "</svg>\n"
 }

@@ -132,7 +132,7 @@ func (r *results) complete(t table) bool {
 }
 
 // markdown renders the rows that were measured. The first system is cleat, whose column has the given title.
-func (r *results) markdown(t table, systems []*system, title string) string {
+func (r *results) markdown(t table, systems []*system, title string, cell cellFunc) string {
 	most := 0
 	systems = slices.DeleteFunc(slices.Clone(systems), func(s *system) bool {
 		samples := 0
@@ -158,35 +158,49 @@ func (r *results) markdown(t table, systems []*system, title string) string {
 		}
 		b.WriteString("| " + row.title + " |")
 		for _, s := range systems {
-			b.WriteString(" " + r.cell(row, s, measured, most) + " |")
+			text := absence(row, s)
+			if n := len(r.of(row, s)); n > 0 && !row.skipped(s) {
+				text = cell(row, s, measured)
+				if n < most {
+					text += fmt.Sprintf(", %d of %d rounds", n, most)
+				}
+			}
+			b.WriteString(" " + text + " |")
 		}
 		b.WriteString("\n")
 	}
 	return b.String()
 }
 
-// cell renders a system's median, in bold if it beat every other measured system in every round. A rival's cell also
-// has the median and range of the ratio of cleat to it. Without a ratio, the range is that of the samples.
-func (r *results) cell(row row, s *system, measured []*system, expected int) string {
-	samples := r.of(row, s)
-	switch {
-	case row.skipped(s):
+// absence says why a system has no figure in a row.
+func absence(row row, s *system) string {
+	if row.skipped(s) {
 		return "not measured"
-	case len(samples) == 0:
-		return "failed"
 	}
-	text := figure(samples.median())
+	return "failed"
+}
+
+// cellFunc renders the samples of one of the systems that were measured for a row.
+type cellFunc func(row row, s *system, measured []*system) string
+
+// plainCell is for the manual. It has a system's median, in bold if it beat every other one in every round.
+func (r *results) plainCell(row row, s *system, measured []*system) string {
+	samples := r.of(row, s)
 	undefeated := func(rival *system) bool { return rival != s && !samples.beats(r.of(row, rival), row.metric) }
 	if len(measured) > 1 && !slices.ContainsFunc(measured, undefeated) {
-		text = "**" + text + "**"
+		return "**" + figure(samples.median()) + "**"
 	}
+	return figure(samples.median())
+}
+
+// ratioCell is for the terminal. A rival's cell also has the median and range of the ratio of cleat to it. Without a
+// ratio, the range is that of the samples.
+func (r *results) ratioCell(row row, s *system, measured []*system) string {
+	text, samples := r.plainCell(row, s, measured), r.of(row, s)
 	if ratios := r.of(row, r.systems[0]).over(samples); s.kind != cleat && len(ratios) > 0 {
 		text += "; " + figure(ratios.median()) + "× " + ratios.spread()
 	} else if s.kind != cleat || len(measured) == 1 {
 		text += " " + samples.spread()
-	}
-	if len(samples) < expected {
-		text += fmt.Sprintf(", %d of %d rounds", len(samples), expected)
 	}
 	return text
 }
@@ -205,7 +219,7 @@ func figure(v float64) string {
 func (r *results) report() string {
 	var b strings.Builder
 	for _, t := range append(slices.Clone(tables), development, sizes) {
-		if text := r.markdown(t, r.systems, "cleat"); text != "" {
+		if text := r.markdown(t, r.systems, "cleat", r.ratioCell); text != "" {
 			fmt.Fprintf(&b, "\n## %s\n\n%s", t.name, text)
 		}
 	}
