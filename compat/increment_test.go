@@ -113,6 +113,12 @@ func TestSecurityIncrementNeedsReadAndWrite(t *testing.T) {
 			} else if m, err := nc.Request(request, nil, time.Second/4); err == nil && !strings.Contains(string(m.Data), `"code":403`) {
 				t.Errorf("%s: %s got %s", name, user, m.Data)
 			}
+			if strings.HasSuffix(user, "read") { // The other extension requests are checked on the same routes.
+				m, err := nc.Request(site.prefix+api.DeleteKeysSubject+"KV_b.$KV.b.n", []byte("{}"), time.Second/4)
+				if err == nil && !strings.Contains(string(m.Data), `"code":403`) {
+					t.Errorf("%s: the delete of %s got %s", name, user, m.Data)
+				}
+			}
 		}
 	}
 	e, err := kv.Get(testContext(t), "n")

@@ -27,8 +27,8 @@ func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.
 	name := subj
 	switch {
 	case by.grants == nil:
-		// A hub may serve even an increment without a domain, if default_js_domain is empty.
-		if !strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix) && !strings.HasPrefix(subj, api.Prefix+api.IncrementSubject) {
+		// A hub may serve even an extension request without a domain, if default_js_domain is empty.
+		if !strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix) && !strings.HasPrefix(subj, extensionPrefix) {
 			return v
 		}
 	case strings.HasPrefix(subj, "$KV."):
@@ -100,7 +100,7 @@ func resemblesRequest(subj string) bool {
 // leavesSettings reports whether the request has checks on its body or keys that the handling server makes only if it
 // knows the sender. Such a request must be checked here before it crosses a leaf connection.
 func (r *Request) leavesSettings() bool {
-	return r.kind != nil && (r.kind.keys != nil || r.kind.byBucket)
+	return r.extension() || r.kind != nil && (r.kind.keys != nil || r.kind.byBucket)
 }
 
 // Refusal returns the reply that reports an error in the form that clients expect for the request.

@@ -247,7 +247,9 @@ func (r *Request) Declared() bool { return r.kind != nil }
 
 // extension reports whether the request is one of cleat's own ($JS.API.CLEAT). Permissions that were written for
 // nats-server do not anticipate those, so a permitted subject alone does not authorize them.
-func (r *Request) extension() bool { return strings.HasPrefix(r.subject, api.Prefix+"CLEAT.") }
+func (r *Request) extension() bool { return strings.HasPrefix(r.subject, extensionPrefix) }
+
+const extensionPrefix = api.Prefix + "CLEAT."
 
 // decode reads as much of the body as it can. A malformed body is refused by the server that handles it, but the part
 // that did decode is still checked, in case that server is more lenient.
