@@ -79,8 +79,8 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 	return api.ErrInvalidConfig.With("permissions violation: the user " + missing)
 }
 
-// confine notes in the configuration of a consumer who may get what it delivers. Whatever a client says of it itself
-// does not count. It reports whether it has changed something.
+// confine records in a consumer's metadata which subscribers may receive its deliveries, and overwrites any value that
+// the client supplied. It reports whether it changed cfg.
 func (c consumerCall) confine(cfg *api.ConsumerConfig) (changed bool) {
 	said, reach := cfg.Metadata[api.MetadataReach], broker.ReachAll
 	if cfg.DeliverSubject != "" {
@@ -118,7 +118,7 @@ func (c consumerCall) may(need authz.Access, cs *cluster.Stream, cfg *api.Consum
 	return authz.AccessTo(c.account.broker, c.request.Owner, cs.Name(), cfg) >= need
 }
 
-// addressesKnown reports whether every server understands a subject that is marked with who may get what is sent to it.
+// addressesKnown reports whether every peer understands a broker.Address: a subject with a limit on who may receive it.
 func (s *Service) addressesKnown() bool {
 	return !slices.ContainsFunc(s.cluster.PeerIDs(), func(id uint64) bool { return s.cluster.Told(id, broker.KnowsAddresses) == nil })
 }

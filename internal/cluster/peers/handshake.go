@@ -10,23 +10,23 @@ import (
 
 // Greeting is the cluster's part of the handshake between two servers.
 type Greeting struct {
-	Cluster uint64   `json:"cluster"` // id; 0: blank
+	Cluster uint64   `json:"cluster"` // the cluster's id, or 0 if the server is uninitialized
 	Seeds   []string `json:"seeds"`
 	Route   string   `json:"route"`
 	Tags    []string `json:"tags,omitempty"`
-	// Former are the ids of clusters that this one was, see Recover.
+	// Former lists the cluster's ids before each recovery; see cluster.Recover.
 	Former []uint64 `json:"former,omitempty"`
 	// MessagesOnly is set by servers without streams.
 	MessagesOnly bool `json:"messages_only,omitempty"`
-	// Liveness is set by servers that want to be told that others live.
+	// Liveness is set by servers that expect heartbeats from their peers.
 	Liveness bool `json:"beats,omitempty"`
-	// Commands is set by servers that take commands in order; see forwarder.
+	// Commands is set by servers that keep each client's forwarded commands in order; see ADR 15.
 	Commands bool `json:"commands,omitempty"`
-	// Compares is set by servers that know the command for it; see package consistency.
+	// Compares is set by servers that support the command that compares replicas; see package consistency.
 	Compares bool `json:"compares,omitempty"`
-	// Standings is set by servers that want to be told where the members of groups stand; see package consistency.
+	// Standings is set by servers that accept log position reports; see package consistency.
 	Standings bool `json:"standings,omitempty"`
-	// MetaFormat is the format that its meta machine writes, see meta.Format; 0: it does not know the command to compare.
+	// MetaFormat is the sender's base format (meta.FormatBase), or 0 if it cannot compare replicas of the meta group.
 	MetaFormat int `json:"meta_format,omitempty"`
 	// MetaLatest is its format if that is above meta.FormatBase. MetaFormat stays there, since servers of that format test it for equality.
 	MetaLatest int `json:"meta_latest,omitempty"`
@@ -35,10 +35,10 @@ type Greeting struct {
 	MetaHeld int `json:"meta_held,omitempty"`
 	// Clock is the sender's wall time in Unix nanoseconds; see host.Clock.
 	Clock int64 `json:"clock,omitempty"`
-	// Notices is set by servers that tell whom their routes lead to; see package bootstrap. The others found a cluster only
-	// with servers that have the same Seeds.
+	// Notices is set by servers that report which servers their routes reach; see package bootstrap. Older servers
+	// bootstrap a cluster only with servers that have the same Seeds.
 	Notices bool `json:"notices,omitempty"`
-	// Others is what packages above want all servers to know.
+	// Others holds the values that higher-level packages announce to all peers, by name.
 	Others map[string]json.RawMessage `json:"others,omitempty"`
 }
 
