@@ -18,26 +18,25 @@ type StepSizes struct {
 }
 
 // StepSizesOf returns the limits for a stream. A removal costs more on rocksdb, and with a retention window, where it
-// also adds a record.
+// also adds a record. A purge takes the largest steps that fit, because its client waits for all of them.
 func StepSizesOf(cfg *api.StreamConfig) StepSizes {
 	rocks, retains := cfg.Engine() == api.StorageRocksDB, cfg.Retain() > 0
 	var s StepSizes
 	switch {
 	case rocks && retains:
-		s = StepSizes{Removals: 64, Markers: 128, Mirrored: 16, Window: 64}
+		s = StepSizes{Removals: 160, Expiries: 64, Markers: 128, Mirrored: 16, Window: 64}
 	case rocks:
-		s = StepSizes{Removals: 160, Markers: 160, Mirrored: 64, Window: 64}
+		s = StepSizes{Removals: 160, Expiries: 160, Markers: 160, Mirrored: 64, Window: 64}
 	case retains:
-		s = StepSizes{Removals: 250, Markers: 400, Mirrored: 48, Window: 192}
+		s = StepSizes{Removals: 400, Expiries: 250, Markers: 400, Mirrored: 48, Window: 192}
 	default:
-		s = StepSizes{Removals: 1000, Markers: 500, Mirrored: 128, Window: 192}
+		s = StepSizes{Removals: 1000, Expiries: 500, Markers: 500, Mirrored: 128, Window: 192}
 	}
-	s.Expiries = min(s.Removals, s.Markers)
 	if cfg.SubjectDeleteMarkerTTL > 0 { // Each also stores a marker.
 		s.Expiries /= 2
 	}
 	if history := cfg.MaxMsgsPerSubject; history > 1 { // The removal of a key takes its whole history.
-		s.Mirrored = min(s.Mirrored, max(1, int(int64(s.Removals)/history)))
+		s.Mirrored = min(s.Mirrored, max(1, int(int64(s.Expiries)/history)))
 	}
 	return s
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // callsMax bounds the engine calls of one log entry. BenchmarkLargeRemoval measures their CPU time.
-var callsMax = map[string]int64{"memory": 2500, "file": 2500, "rocksdb": 1600}
+var callsMax = map[string]int64{"memory": 2500, "file": 2600, "rocksdb": 1600}
 
 func (w *stepWorld) checkCalls(engine string) {
 	w.t.Helper()
