@@ -147,7 +147,7 @@ func (c *cluster) checkUnmoved(t *testing.T, clients *clients, replicas []string
 	return nil
 }
 
-var termMetric = regexp.MustCompile(`(?m)^cleat_raft_group_term\{.*group="([^"]*)".*\} (\d+)$`)
+var termMetric = regexp.MustCompile(`(?m)^raft_group_term\{.*group="([^"]*)".*\} (\d+)$`)
 
 // terms returns the highest Raft term of each group. Every election raises it by one, whether or not it finds a leader.
 func (c *cluster) terms(t *testing.T) map[string]int {
