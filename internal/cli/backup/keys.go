@@ -87,6 +87,7 @@ func (q *KeysQuery) options(live Owner) *RestoreOptions {
 func (s *Store) preferOwner(c *catalog, o *RestoreOptions, live Owner) (*catalog, error) {
 	if o.From == "" && live != (Owner{}) && slices.ContainsFunc(c.of(live).committed(), o.mayUse) {
 		o.From = live.String()
+		return c.of(live), nil // without the note of chooseOwner: the query may still read another owner's ancestors
 	}
 	return s.chooseOwner(c, o)
 }

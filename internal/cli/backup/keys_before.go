@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -120,8 +121,16 @@ func (q *KeysQuery) lastStateBefore(ends []*point) (*point, error) {
 	e := &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup has %s just before revision %d", kv.Label(q.stream()), revision),
 		Hints: []string{"the oldest backup is later than that; cleat backup list shows the times that the backups cover"}}
 	if nearest != nil {
-		also := api.RevisionRange{From: nearest.segment.last + 1, To: revision - 1}
-		e.Hints[0] = fmt.Sprintf("the nearest earlier state also undoes %s: %s", kvclient.Revisions(also), q.Rollback(Timestamp(nearest.asOf)))
+		var also []string
+		for _, r := range q.Live.History.Issued(api.RevisionRange{From: nearest.segment.last + 1, To: revision - 1}) {
+			also = append(also, kvclient.Revisions(r))
+		}
+		// Even without a revision in between, the restore may have used another state, such as one before a purge.
+		difference := "precedes a restore or recovery"
+		if len(also) > 0 {
+			difference = "also undoes " + strings.Join(also, " and ")
+		}
+		e.Hints[0] = fmt.Sprintf("the nearest earlier state %s: %s", difference, q.Rollback(Timestamp(nearest.asOf)))
 	}
 	return nil, e
 }

@@ -1,13 +1,16 @@
 package backup
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -101,5 +104,31 @@ func TestKeysOfARestoredBucketReachTheOldCluster(t *testing.T) {
 	}))
 	if want := []string{"1", "2", fmt.Sprint(later)}; !slices.Equal(rows, want) {
 		t.Errorf("got %q, want %q", rows, want)
+	}
+}
+
+// The first writes after a restore precede the new cluster's first copy.
+func TestHintsAfterARestoreAreTrue(t *testing.T) {
+	old := newRig(t)
+	must(old.bucket("B", 1).PutString(old.ctx, "k", "good"))
+	old.create()
+	r := newRigOn(t, old.dir)
+	r.ok(r.restore(RestoreOptions{Bump: DefaultBump}))
+	store := must(r.js.KeyValue(r.ctx, "B"))
+	first := must(store.PutString(r.ctx, "k", "bad"))
+	second := must(store.PutString(r.ctx, "k", "worse"))
+	r.create()
+
+	for revision, want := range map[uint64]string{
+		first:  "the nearest earlier state precedes a restore or recovery: --to ",
+		second: fmt.Sprintf("the nearest earlier state also undoes revision %d: --to ", first),
+	} {
+		q := before(revision)
+		q.Live, q.Filter = must(natskv.Open(r.ctx, r.js, "B")), ">"
+		q.Notify = func(text string) { t.Errorf("before %d: unexpected note: %s", revision, text) }
+		_, err := r.store.ReadKeys(r.ctx, r.session, q)
+		if e, ok := errors.AsType[*cli.Error](err); !ok || !strings.HasPrefix(e.Hints[0], want) {
+			t.Errorf("before %d: got %#v, want the hint %q", revision, err, want)
+		}
 	}
 }
