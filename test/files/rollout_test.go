@@ -204,7 +204,7 @@ func TestRulesReachThreePrometheusServers(t *testing.T) {
 		t.Error("an equal tree was written again")
 	}
 	f.expectDone("a")
-	if writes = f.reportWrites() - writes; writes != 2*3 {
+	if writes = f.reportWrites() - writes; writes != 2*3*2 { // Each host has a permanent and a live report.
 		t.Errorf("two changes cost %d reports", writes)
 	}
 
