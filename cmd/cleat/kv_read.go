@@ -57,7 +57,7 @@ when the bucket was at this revision. The revision must be in the history or in 
 				_, err := r.out.Write(e.Value())
 				return err
 			case r.out.Structured():
-				return r.out.Object(newGetRecord(e))
+				return r.writeGetRecord(e)
 			}
 			r.showEntry(e)
 			return nil
@@ -73,8 +73,13 @@ when the bucket was at this revision. The revision must be in the history or in 
 func (r *clientRun) getSeveral(ctx context.Context, bucket string, keys []string, revision uint64) error {
 	view := kvclient.AsOf{Client: r.Client, Bucket: bucket, Revision: revision}
 	found, err := view.Get(ctx, keys)
-	if found != nil && r.out.Structured() {
+	switch {
+	case found == nil:
+		return err
+	case r.showsRemaining():
 		return errors.Join(err, r.out.List(project(view.Timed(ctx, found), newGetRecord)))
+	case r.out.Structured():
+		return errors.Join(err, r.out.List(project(found, newEntryRecord)))
 	}
 	for _, e := range found {
 		r.showEntry(e)
@@ -88,7 +93,7 @@ func (r *clientRun) get(ctx context.Context, bucket, key string, revision uint64
 	if err != nil {
 		return kvclient.TimedEntry{}, kvclient.Explain(err, bucket, key)
 	}
-	if revision == 0 && r.out.Structured() { // Only the records have the remaining time.
+	if revision == 0 && r.showsRemaining() {
 		e, err := r.GetTimed(ctx, b, key)
 		return e, kvclient.Explain(err, bucket, key)
 	}

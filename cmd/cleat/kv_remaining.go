@@ -41,6 +41,18 @@ func newGetRecord(e kvclient.TimedEntry) getRecord {
 		e.Remaining.Expiry, remainingSeconds(e.Remaining)}
 }
 
+// showsRemaining reports whether `kv get` prints getRecords. CSV keeps the columns of entryRecord, because scripts take
+// the last column, or the rest of the line, as the value.
+func (r *clientRun) showsRemaining() bool { return r.out.Structured() && r.out.Format != cli.CSV }
+
+// writeGetRecord prints the structured answer to a get of one key.
+func (r *clientRun) writeGetRecord(e kvclient.TimedEntry) error {
+	if r.showsRemaining() {
+		return r.out.Object(newGetRecord(e))
+	}
+	return r.out.Object(newEntryRecord(e))
+}
+
 func remainingSeconds(r api.Remaining) *float64 {
 	if !r.HasDeadline() {
 		return nil

@@ -102,9 +102,11 @@ func getAt(ctx context.Context, r *clientRun, bucket string, keys []string, at *
 		_, err := r.out.Write(found[0].Value())
 		return err
 	case one && r.out.Structured():
-		return r.out.Object(newGetRecord(kvclient.Untimed(found[0])))
-	case r.out.Structured():
+		return r.writeGetRecord(kvclient.Untimed(found[0]))
+	case r.showsRemaining():
 		return errors.Join(err, r.out.List(project(project(found, kvclient.Untimed), newGetRecord)))
+	case r.out.Structured():
+		return errors.Join(err, r.out.List(project(found, newEntryRecord)))
 	}
 	for _, e := range found {
 		r.showEntry(e)
