@@ -47,7 +47,7 @@ func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.Increme
 		switch {
 		case err == nil:
 			return Counted{value, revision, prior.Exists() && prior.Header.Get(api.HeaderSession) != ""}, nil
-		case lease != "" && conflictsAt(err, prior.Revision): // This is how the server protects the locks that it keeps.
+		case lease != "" && ConflictsAt(err, prior.Revision): // This is how the server protects the locks that it keeps.
 			return Counted{}, replyOf(api.ErrIncrementOfLock)
 		case lease != "" && HasCode(err, api.ErrLeaseNotFound.ErrCode): // The key is deleted, or is a copy from another bucket.
 			ended = lease
@@ -65,7 +65,7 @@ func (b *Bucket) sum(ctx context.Context, prior *Entry, amount int64) (int64, er
 	if !prior.Exists() {
 		return amount, nil
 	}
-	locked, err := b.claimsLock(ctx, prior)
+	locked, err := b.ClaimsLock(ctx, prior)
 	n, isInteger := kv.ParseCounter(prior.Value)
 	n, fits := kv.AddCounter(n, amount)
 	switch {
@@ -81,8 +81,8 @@ func (b *Bucket) sum(ctx context.Context, prior *Entry, amount int64) (int64, er
 	return n, nil
 }
 
-// claimsLock reports whether a value is that of a holder who has taken a lock with ordinary writes.
-func (b *Bucket) claimsLock(ctx context.Context, e *Entry) (bool, error) {
+// ClaimsLock reports whether a value is that of a holder who has taken a lock with ordinary writes.
+func (b *Bucket) ClaimsLock(ctx context.Context, e *Entry) (bool, error) {
 	if e.Header.Get(api.HeaderLease) == "" {
 		return e.Header.Get("Cleat-Lock") != "", nil
 	}
@@ -115,8 +115,8 @@ func (b *Bucket) counterHeader(prior *Entry, q *api.IncrementRequest, ended stri
 	return h
 }
 
-// conflictsAt reports whether a write was refused as a conflict although its key was at the expected revision.
-func conflictsAt(err error, expected uint64) bool {
+// ConflictsAt reports whether a write was refused as a conflict although its key was at the expected revision.
+func ConflictsAt(err error, expected uint64) bool {
 	reply, ok := errors.AsType[*jetstream.APIError](err)
 	return ok && WrongRevision(err) && reply.Description == fmt.Sprint("wrong last sequence: ", expected)
 }

@@ -75,6 +75,14 @@ func (c Client) Touch(ctx context.Context, bucket, key string) (uint64, error) {
 		if !e.Exists() {
 			return 0, jetstream.ErrKeyNotFound
 		}
+		// A rewrite would depose the holder, and leave a value that blocks the lock until it expires.
+		locked, err := b.ClaimsLock(ctx, e)
+		if err != nil {
+			return 0, err
+		}
+		if locked {
+			return 0, errTouchOfLock(bucket, key)
+		}
 		owned := e.Header.Get(api.HeaderSession) != ""
 		e.Header = touchedHeader(e.Header)
 		if c.TTL > 0 {
@@ -85,6 +93,9 @@ func (c Client) Touch(ctx context.Context, bucket, key string) (uint64, error) {
 				Hints: []string{"give it one: cleat kv touch " + cli.Words(bucket, key) + " --ttl 30m"}}
 		}
 		revision, err := b.Write(ctx, e, &e.Revision)
+		if e.Header.Get(api.HeaderLease) != "" && natskv.ConflictsAt(err, e.Revision) { // Every retry would be refused, too.
+			return 0, errTouchOfLock(bucket, key)
+		}
 		if natskv.WrongRevision(err) {
 			continue
 		}
@@ -93,6 +104,10 @@ func (c Client) Touch(ctx context.Context, bucket, key string) (uint64, error) {
 		}
 		return revision, err
 	}
+}
+
+func errTouchOfLock(bucket, key string) error {
+	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s belongs to a lock, which only its holder renews", bucket, key)}
 }
 
 // touchedHeader returns the headers to keep when a value is rewritten to restart its TTL. It drops the headers that
