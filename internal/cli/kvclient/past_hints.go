@@ -150,8 +150,8 @@ func (c Past) unknownHints(ctx context.Context, b *natskv.Bucket, filter string)
 	}
 	if before := c.At.before; before > 0 {
 		if gap := c.gapBefore(ctx, b, filter, before); gap.From != 0 {
-			return []string{earlierStartHint(b, filter, gap, before, nil), "then roll back from the first revision of the mistake: " +
-				cli.Words(kvCommand("rollback", c.Bucket, filter, slices.Concat([]string{"--before", "REVISION"}, fromBackup)...)...)}
+			return []string{earlierStartHint(b, filter, gap, before, nil), fmt.Sprintf("only if it began with revision %d: %s",
+				before, cli.Words(kvCommand("rollback", c.Bucket, filter, slices.Concat(c.At.Flag(), fromBackup)...)...))}
 		}
 	}
 	if !ok {
