@@ -20,7 +20,7 @@ import (
 // follow real time and the revisions, and the final value must lie between the confirmed increments and those plus the
 // unknown ones. The clients also send an increment between two puts without waiting, which must keep their order.
 
-const incrementers, counterKey = 4, "counter"
+const counterClients, counterKey = 4, "counter"
 
 func init() {
 	actors["counters"] = (*actor).counters
@@ -70,7 +70,7 @@ func (a *actor) counters() {
 		return
 	}
 	var clients sync.WaitGroup
-	for i := range incrementers {
+	for i := range counterClients {
 		c := &contender{w: w, l: l, name: fmt.Sprint("n", i+1), random: rand.New(rand.NewPCG(w.seed, 2800+uint64(i)))}
 		clients.Go(func() {
 			for n := 0; c.active(); n++ {
