@@ -33,7 +33,7 @@ func rgb(v uint32) color.Color { return color.RGBA{uint8(v >> 16), uint8(v >> 8)
 
 const (
 	chartColumns            = 2
-	panelWidth, panelHeight = vg.Length(340), vg.Length(100)
+	panelWidth, panelHeight = vg.Length(380), vg.Length(100)
 	labelRoom               = 1.22 // the axis is this much longer than the longest whisker, for the figure after it
 )
 
@@ -128,6 +128,7 @@ func (r *results) panel(row row, th theme) (*plot.Plot, error) {
 	}
 	p.Add(ranges, labels)
 	p.NominalY(names...)
+	p.Y.Padding = 18 // A reader without the font gets a wider one.
 	p.HideX()
 	p.X.Min, p.X.Max, p.Y.Min, p.Y.Max = 0, longest*labelRoom, 0, float64(len(names)-1)
 	return p, nil
