@@ -89,8 +89,11 @@ func startLanes(spec loopSpec, ctl *control, request func(conn int, r random) er
 				mu.Lock()
 				if err != nil {
 					result.refusals[err.Error()]++
-				} else if ctl.done.Add(1); ctl.measuring.Load() {
-					result.latency.add(took)
+				} else {
+					ctl.done.Add(1)
+					if ctl.measuring.Load() {
+						result.latency.add(took)
+					}
 				}
 				mu.Unlock()
 			}

@@ -183,7 +183,8 @@ func (d *etcdDriver) list(values bool) (n int, err error) {
 		if err != nil {
 			return n, err
 		}
-		if n += len(r.Kvs); !r.More {
+		n += len(r.Kvs)
+		if !r.More {
 			return n, nil
 		}
 		from, revision = string(r.Kvs[len(r.Kvs)-1].Key)+"\x00", r.Header.Revision

@@ -58,7 +58,8 @@ func (h *histogram) quantile(q float64) int64 {
 	want := int64(q * float64(h.n))
 	var seen int64
 	for i, c := range h.b {
-		if seen += c; seen > want {
+		seen += c
+		if seen > want {
 			return min(bucketMid(i), h.max)
 		}
 	}

@@ -137,9 +137,12 @@ func (l *natsLoop) reply(c *loopClient, slot int, header, body []byte) {
 		if l.ctl.measuring.Load() {
 			l.result.latency.add(nanos() - r.start)
 		}
-	} else if l.result.refusals[string(refusal)]++; l.spec.op == opLoad && l.result.refusals[string(refusal)] < 10_000 {
-		l.send(c, slot, r.key)
-		return
+	} else {
+		l.result.refusals[string(refusal)]++
+		if l.spec.op == opLoad && l.result.refusals[string(refusal)] < 10_000 {
+			l.send(c, slot, r.key)
+			return
+		}
 	}
 	l.next(c, slot)
 }

@@ -29,7 +29,8 @@ func startServer(args []string, dir, log string) (s server, err error) {
 		defer runtime.UnlockOSThread()
 		p, failed := process.Spawn(cmd, log)
 		s, err = server{p}, failed
-		if close(started); failed == nil {
+		close(started)
+		if failed == nil {
 			<-p.Done()
 		}
 	}()

@@ -52,7 +52,8 @@ func (r *results) publish(root string, with setup) error {
 	if err != nil {
 		return err
 	}
-	if manual.replace("method", method); manual.err != nil || readme.err != nil {
+	manual.replace("method", method)
+	if manual.err != nil || readme.err != nil {
 		return errors.Join(manual.err, readme.err)
 	}
 	for name, t := range map[string]table{"benchmarks": throughput, "headline": headline} {

@@ -100,7 +100,8 @@ func (a rounds) beats(b rounds, m metric) bool {
 		if !ok {
 			continue
 		}
-		if shared++; figure(ours) == figure(theirs) || (ours > theirs) != (m == rate) {
+		shared++
+		if figure(ours) == figure(theirs) || (ours > theirs) != (m == rate) {
 			return false
 		}
 	}

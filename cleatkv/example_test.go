@@ -74,7 +74,8 @@ func ExampleBucket_Campaign() {
 
 	lock := must(b.Campaign(ctx, "scheduler", "host-a"))
 	for leader, err := range b.Observe(ctx, "scheduler") {
-		if check(err); leader.Token == 0 {
+		check(err)
+		if leader.Token == 0 {
 			fmt.Println("no leader")
 			break
 		}

@@ -90,7 +90,8 @@ func TestFencedWriteOfABusyKey(t *testing.T) {
 		}
 		return lost
 	}))
-	if check(r.b.Update(ctx, putting("busy"), lock.Fence())); r.get("busy") != "v" {
+	check(r.b.Update(ctx, putting("busy"), lock.Fence()))
+	if r.get("busy") != "v" {
 		t.Errorf("the key is %q", r.get("busy"))
 	}
 	loseUnguarded.Store(true)

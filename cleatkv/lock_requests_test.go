@@ -135,7 +135,8 @@ func TestLostLockRequestsAreRepeated(t *testing.T) {
 	go func() { next <- must(r.b.Lock(r.ctx, "lock", forever)) }()
 	r.awaitWaiters(1)
 	check(holder.Unlock())
-	if check((<-next).Unlock()); errorOf(r.kv.History(r.ctx, "lock._cleat.lease")) == nil {
+	check((<-next).Unlock())
+	if errorOf(r.kv.History(r.ctx, "lock._cleat.lease")) == nil {
 		t.Error("a contender fell back to ordinary writes")
 	}
 }

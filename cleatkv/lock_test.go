@@ -63,7 +63,8 @@ func TestDistantWaiterIsNotStarved(t *testing.T) {
 	group.Go(func() {
 		defer cancel()
 		lock, err := r.b.Campaign(ctx, "lock", "distant")
-		if r.link.delay.Store(0); err != nil {
+		r.link.delay.Store(0)
+		if err != nil {
 			t.Error(err)
 			return
 		}
@@ -83,7 +84,8 @@ func TestSkippedWaiterReturnsToTheFront(t *testing.T) {
 	queued := func() bool { return strings.Contains(r.queue(), "skipped") }
 	wait.True(r, "the waiter has queued", queued)
 	must(r.js.PublishMsg(r.ctx, &nats.Msg{Subject: "$KV.B.lock._cleat.queue", Header: nats.Header{"KV-Operation": {"DEL"}}, Data: []byte(`["id later"]`)}))
-	if wait.True(r, "the waiter has queued again", queued); !strings.HasSuffix(r.queue(), `"id later"]`) {
+	wait.True(r, "the waiter has queued again", queued)
+	if !strings.HasSuffix(r.queue(), `"id later"]`) {
 		t.Errorf("the queue is %s", r.queue())
 	}
 	check(holder.Unlock())
@@ -116,7 +118,8 @@ func TestFenceRejectsAFormerHolder(t *testing.T) {
 			}, lock.Fence()), cleatkv.ErrLost)
 			<-lock.Context().Done()
 			r.is(context.Cause(lock.Context()), cleatkv.ErrLost)
-			if r.is(lock.Unlock(), cleatkv.ErrLost); r.get("late") != "" {
+			r.is(lock.Unlock(), cleatkv.ErrLost)
+			if r.get("late") != "" {
 				t.Error("the late write was stored")
 			}
 		})
@@ -177,7 +180,8 @@ func outwaitEarlierEpoch(r *rig, connected bool) {
 	}
 	r.link.down.Store(false)
 	<-holder.Context().Done()
-	if r.is(holder.Unlock(), cleatkv.ErrLost); successor != nil {
+	r.is(holder.Unlock(), cleatkv.ErrLost)
+	if successor != nil {
 		_ = successor.Unlock() // Its short TTL may have passed on a slow machine.
 	}
 }
@@ -203,7 +207,8 @@ func TestRegistrationIsRepeated(t *testing.T) {
 		lose()
 		wait.True(r, fmt.Sprint("the key is back after loss ", i), func() bool { return r.get("m") == "first" && first.Err() == nil })
 	}
-	if check(first.Close()); r.get("m") != "" {
+	check(first.Close())
+	if r.get("m") != "" {
 		t.Error("the key outlived its registration")
 	}
 }

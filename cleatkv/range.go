@@ -111,7 +111,8 @@ func (b *Bucket) Changes(ctx context.Context, filter string, from uint64) iter.S
 				for i := 0; err == nil && i < len(page.Entries); i++ {
 					err = emit(pastEntry(&page.Entries[i]))
 				}
-				if req.Changes = page.Remaining; err != nil || req.Changes.From > req.Changes.To {
+				req.Changes = page.Remaining
+				if err != nil || req.Changes.From > req.Changes.To {
 					return err
 				}
 			}

@@ -49,7 +49,8 @@ func (b *Bucket) Register(ctx context.Context, key string, value []byte, options
 	})
 	r.close = sync.OnceValue(func() error {
 		stop()
-		if r.err.Store(&errClosed); m.lease == "" {
+		r.err.Store(&errClosed)
+		if m.lease == "" {
 			return nil
 		}
 		return b.revoke(m.lease, m.ttl)
@@ -83,7 +84,8 @@ func (m *member) keep(ctx context.Context, report func(error)) {
 		sent := time.Now()
 		err := attempts.Do(ctx, m.renew)
 		report(err)
-		if pause = m.ttl/renewalsPerTTL - time.Since(sent); natskv.Temporary(err) {
+		pause = m.ttl/renewalsPerTTL - time.Since(sent)
+		if natskv.Temporary(err) {
 			pause = min(pause, time.Second/2)
 		}
 	}

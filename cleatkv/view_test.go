@@ -24,7 +24,8 @@ func TestViewDropsKeysThatAreGone(t *testing.T) {
 		"in an outage": func(r *rig, v *cleatkv.View) {
 			r.disconnect()
 			purge(r)
-			if r.is(v.Err(), cleatkv.ErrUnavailable); v.Snapshot().Len() != 2 {
+			r.is(v.Err(), cleatkv.ErrUnavailable)
+			if v.Snapshot().Len() != 2 {
 				r.Error("the last snapshot was not kept")
 			}
 			r.link.down.Store(false)
@@ -33,7 +34,8 @@ func TestViewDropsKeysThatAreGone(t *testing.T) {
 			r.link.deaf.Lock()
 			defer r.link.deaf.Unlock()
 			for i := range 32 {
-				if r.put("kept", strings.Repeat("x", 512<<10)); i == 24 {
+				r.put("kept", strings.Repeat("x", 512<<10))
+				if i == 24 {
 					check(r.kv.Delete(r.ctx, "gone"))
 					purge(r)
 				}

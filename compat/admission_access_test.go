@@ -223,7 +223,8 @@ func testRevocation(t *testing.T, way string) {
 	for name, a := range map[string]*account{"revoked": revoking, "kept": revoking, "expired": expiring, "deleted": deleted} {
 		var creds string
 		creds, keys[name] = credentialsFile(t, a)
-		if conns[name] = p.connect(t, login{creds: creds}); maxStreams(conns[name]) == unreachable {
+		conns[name] = p.connect(t, login{creds: creds})
+		if maxStreams(conns[name]) == unreachable {
 			t.Fatalf("user %s is not admitted", name)
 		}
 	}

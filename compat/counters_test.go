@@ -58,7 +58,8 @@ func TestClusterCountersCount(t *testing.T) {
 		eventually(t, "traffic and round trips of routes", func() bool {
 			var bytes int64
 			for _, r := range monitorPage[server.Routez](t, s, "/routez").Routes {
-				if bytes += r.InBytes + r.OutBytes; r.InMsgs == 0 || r.OutMsgs == 0 || r.RTT == "" {
+				bytes += r.InBytes + r.OutBytes
+				if r.InMsgs == 0 || r.OutMsgs == 0 || r.RTT == "" {
 					return false
 				}
 			}

@@ -72,7 +72,8 @@ func (u modelUser) hears(bucket, key string, exclusive bool) bool {
 func (u modelUser) among(keys []string, action, bucket, filter string) (matching, permitted []string) {
 	for _, key := range keys {
 		if subject.Match(filter, key) {
-			if matching = append(matching, key); u.may(action, bucket, key) {
+			matching = append(matching, key)
+			if u.may(action, bucket, key) {
 				permitted = append(permitted, key)
 			}
 		}
@@ -195,7 +196,8 @@ func (x *grantsTrial) snapshot() error {
 // lists compares the keys that a request has listed with the model.
 func (x *grantsTrial) lists(got []string, err error) (bool, error) {
 	_, want := x.user.among(modelKeys, "read", x.bucket, x.filter)
-	if slices.Sort(got); err == nil && !slices.Equal(got, want) {
+	slices.Sort(got)
+	if err == nil && !slices.Equal(got, want) {
 		err = fmt.Errorf("listed %q, want %q", got, want)
 	}
 	return x.user.maySome("read", x.bucket, x.filter), err

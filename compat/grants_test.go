@@ -121,7 +121,8 @@ func TestSecurityGrantsWithOfficialClients(t *testing.T) {
 				cmd := exec.CommandContext(testContext(t), tool, append([]string{"-s", s.URL(), "--user", user, "--password", "pw", "kv"}, strings.Fields(line)...)...)
 				cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+t.TempDir())
 				out, err := cmd.CombinedOutput()
-				if all += string(out); err != nil {
+				all += string(out)
+				if err != nil {
 					t.Fatalf("nats kv %s: %v\n%s", line, err, out)
 				}
 			}
@@ -307,7 +308,8 @@ func TestLeafNodesSnapshotWithGrants(t *testing.T) {
 	for {
 		m, err := sub.NextMsg(wait)
 		must(t, err)
-		if archive.Write(m.Data); len(m.Data) == 0 {
+		archive.Write(m.Data)
+		if len(m.Data) == 0 {
 			equal(t, "status", m.Header.Get("Status"), "204")
 			break
 		}

@@ -40,7 +40,8 @@ func TestSecurityAdvisoriesOmitValues(t *testing.T) {
 		for found := false; !found; { // The advisory of an earlier call may come first.
 			event, err := audit.NextMsg(wait)
 			must(t, err)
-			if found = strings.Contains(string(event.Data), strings.TrimSuffix(request, ">")); strings.Contains(string(event.Data), encoded) {
+			found = strings.Contains(string(event.Data), strings.TrimSuffix(request, ">"))
+			if strings.Contains(string(event.Data), encoded) {
 				t.Errorf("%s: the advisory has the value: %s", request, event.Data)
 			}
 		}

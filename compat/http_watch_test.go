@@ -48,7 +48,8 @@ func TestSecurityHTTPWatchFollowsPermissions(t *testing.T) {
 			_, err = kv.PutString(t.Context(), "k", "later")
 			must(t, err)
 			err = awaitEvent(r, "later")
-			if equal(t, "the new value is delivered", err == nil, c.continues); !c.continues {
+			equal(t, "the new value is delivered", err == nil, c.continues)
+			if !c.continues {
 				wantErr(t, err, io.EOF)
 			}
 			equal(t, "a new watch opens", w.do(http.MethodGet, c.path, nil).StatusCode == http.StatusOK, c.continues)

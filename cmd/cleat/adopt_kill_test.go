@@ -203,7 +203,8 @@ func (k *killing) tap(js jetstream.JetStream) {
 			if k.left == 0 {
 				return
 			}
-			if k.left--; k.left == 0 {
+			k.left--
+			if k.left == 0 {
 				close(k.due)
 			}
 		})

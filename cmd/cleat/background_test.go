@@ -95,7 +95,8 @@ func (s *stage) start(output string, args ...string) *exec.Cmd {
 func (s *stage) exits(cmd *exec.Cmd, want int) {
 	s.Helper()
 	defer time.AfterFunc(time.Minute, func() { cmd.Process.Kill() }).Stop()
-	if cmd.Wait(); cmd.ProcessState.ExitCode() != want {
+	cmd.Wait()
+	if cmd.ProcessState.ExitCode() != want {
 		s.Fatalf("%v: %v, want exit code %d\n%s", cmd.Args, cmd.ProcessState, want, s.file(filepath.Base(cmd.Stdout.(*os.File).Name())))
 	}
 }

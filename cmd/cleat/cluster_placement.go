@@ -21,12 +21,14 @@ func (r *clusterRun) balanceReplicas(ctx context.Context, dry bool) error {
 	}
 	moves, stuck := []clusterview.ReplicaMove{}, 0
 	err = r.cluster.BalanceReplicas(ctx, v, dry, func(m clusterview.ReplicaMove) {
-		if moves = append(moves, m); !r.out.Structured() {
+		moves = append(moves, m)
+		if !r.out.Structured() {
 			r.out.Printf("%s a replica of %s from %s to %s (%s, reason: %s)\n", verb, m.Title(), m.From, m.To, cli.Bytes(m.Bytes), m.Reason)
 			_ = r.out.Flush() // The final flush reports a write error.
 		}
 	}, func(m clusterview.ReplicaMove) {
-		if stuck++; stuck <= problemsShown {
+		stuck++
+		if stuck <= problemsShown {
 			fmt.Fprintf(cli.Stderr, "Cannot move the replica of %s off %s: no other server satisfies its placement, or it is degraded or moving\n",
 				m.Title(), m.From)
 		}

@@ -188,7 +188,8 @@ func (o *diffOptions) compare(ctx context.Context, r *clientRun, bucket string) 
 			return 0, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("the value of key %s at that moment is unknown", o.pattern)}
 		}
 		stored := kvdiff.Side{Name: name + "/" + o.pattern}
-		if stored.Value, stored.Exists = before[o.pattern]; o.dir != "" {
+		stored.Value, stored.Exists = before[o.pattern]
+		if o.dir != "" {
 			return o.compareDir(r.out, stored)
 		}
 		return o.compareRaw(ctx, r.out, stored)

@@ -188,7 +188,8 @@ func (o *exportOptions) prepareRenderer(output cli.Format, pattern string) (err 
 		return err
 	}
 	if output != cli.Table {
-		if r.Format = cmp.Or(r.Format, keyfile.Format(output)); r.Format != keyfile.Format(output) {
+		r.Format = cmp.Or(r.Format, keyfile.Format(output))
+		if r.Format != keyfile.Format(output) {
 			return cli.Usagef("--format %s contradicts -o %s", r.Format, output)
 		}
 	}

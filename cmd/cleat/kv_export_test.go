@@ -81,7 +81,8 @@ func TestImportIntoNATSServerWritesOnlyItsKeys(t *testing.T) {
 		s.exits(s.start("out", "kv", "import", "B", "a.env", "--force", "--timeout", "1m", "-s", url), 0)
 	}
 	e, err := bucket.Get(t.Context(), "B")
-	if s.check(err); e.Revision() != 3 || strings.Contains(s.file("out"), "not atomic") {
+	s.check(err)
+	if e.Revision() != 3 || strings.Contains(s.file("out"), "not atomic") {
 		t.Errorf("revision %d after\n%s", e.Revision(), s.file("out"))
 	}
 }

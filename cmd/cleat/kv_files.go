@@ -47,7 +47,8 @@ func (p *prefixFlag) Type() string   { return "PREFIX" }
 
 // Set refuses an empty prefix, because an unset shell variable would otherwise widen a prune to the whole bucket.
 func (p *prefixFlag) Set(text string) error {
-	if *p = prefixFlag(strings.TrimSuffix(text, ".")); !kv.ValidKey(string(*p)) {
+	*p = prefixFlag(strings.TrimSuffix(text, "."))
+	if !kv.ValidKey(string(*p)) {
 		return errors.New("use a key without wildcards, such as app or app.web")
 	}
 	return nil
@@ -122,7 +123,8 @@ func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error
 	if err != nil {
 		return nil, err
 	}
-	if o.Name = file; file == "-" {
+	o.Name = file
+	if file == "-" {
 		o.Name, file = "", "standard input"
 	}
 	o.FlattenNew = !o.set.Changed("flatten")

@@ -56,12 +56,14 @@ func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string
 	}
 	maps.Copy(m, metadata)
 	if cli.Changed(l.set, "keep-ttl") {
-		if m[api.MetadataKeepTTL] = ""; l.keepTTL { // An absent setting would get the server's default.
+		m[api.MetadataKeepTTL] = "" // An absent setting would get the server's default.
+		if l.keepTTL {
 			m[api.MetadataKeepTTL] = "true"
 		}
 	}
 	if cli.Changed(l.set, "ephemeral") {
-		if m[api.MetadataEphemeral] = strings.Trim(strings.Join(l.ephemeral, ","), ","); m[api.MetadataEphemeral] == "" {
+		m[api.MetadataEphemeral] = strings.Trim(strings.Join(l.ephemeral, ","), ",")
+		if m[api.MetadataEphemeral] == "" {
 			delete(m, api.MetadataSessionTTL)
 		}
 	}

@@ -46,7 +46,8 @@ func (f *retainFlags) apply(metadata, was map[string]string) map[string]string {
 	}
 	maps.Copy(m, metadata)
 	if f.set.Changed("retain") {
-		if m[api.MetadataRetain] = shortDuration(f.window); f.window == 0 {
+		m[api.MetadataRetain] = shortDuration(f.window)
+		if f.window == 0 {
 			m[api.MetadataRetain] = "" // An absent setting would be inherited, or get the server's default.
 			delete(m, api.MetadataRetainBytes)
 		}

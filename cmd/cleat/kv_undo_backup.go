@@ -128,7 +128,8 @@ func (s *backupSource) read(ctx context.Context, r *clientRun, live *natskv.Buck
 		return nil, err
 	}
 	q := s.query(live, filter)
-	if q.Before = to.Before() > 0; q.Before {
+	q.Before = to.Before() > 0
+	if q.Before {
 		q.Revision = new(to.Before())
 	} else {
 		q.Revision, q.Time = to.Resolve(live.Info.TimeStamp)

@@ -263,7 +263,8 @@ func TestLockInFullAccount(t *testing.T) {
 	}
 	s.awaitRenewals(6)
 	s.check(holder.Process.Signal(syscall.SIGTERM))
-	if s.exits(holder, 0); s.file("holder") != "first\n" {
+	s.exits(holder, 0)
+	if s.file("holder") != "first\n" {
 		t.Error(s.file("holder"))
 	}
 }

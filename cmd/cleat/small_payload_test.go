@@ -45,7 +45,8 @@ func TestUploadsRespectASmallMaxPayload(t *testing.T) {
 	_, err = client.Restore(t.Context(), dir, kvclient.RestoreOptions{})
 	check(err)
 	entries, err := client.Entries(t.Context(), "B", ">", false)
-	if check(err); len(entries) != 40 || !bytes.Equal(entries["39"].Value(), value) {
+	check(err)
+	if len(entries) != 40 || !bytes.Equal(entries["39"].Value(), value) {
 		t.Errorf("%d keys were restored, or the last one differs", len(entries))
 	}
 }

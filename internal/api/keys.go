@@ -86,7 +86,8 @@ func (r *RangeResponse) Encode() ([]byte, error) {
 		}
 		b = append(b, '}')
 	}
-	if b = append(b, ']'); r.Next != "" {
+	b = append(b, ']')
+	if r.Next != "" {
 		b = appendKey(append(b, `,"next":`...), r.Next)
 	}
 	return append(b, '}'), nil

@@ -170,7 +170,8 @@ func (e *PastEntry) Age(maxAge time.Duration, now time.Time) {
 		life = maxAge
 	}
 	left := life - now.Sub(e.Created)
-	if e.Expired = life > 0 && left <= 0; e.TTL > 0 {
+	e.Expired = life > 0 && left <= 0
+	if e.TTL > 0 {
 		e.TTL = max(left, 0)
 	}
 }

@@ -103,8 +103,11 @@ func (s *hashedSecret) remember(digest []byte, ok bool) {
 	defer s.mu.Unlock()
 	if ok {
 		s.accepted = digest
-	} else if s.rejected = append(s.rejected, digest); len(s.rejected) > rejectedMax {
-		s.rejected = s.rejected[1:]
+	} else {
+		s.rejected = append(s.rejected, digest)
+		if len(s.rejected) > rejectedMax {
+			s.rejected = s.rejected[1:]
+		}
 	}
 }
 

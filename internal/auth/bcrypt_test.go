@@ -92,7 +92,8 @@ func TestReloadForgetsOnlyChangedPasswords(t *testing.T) {
 		check(t, old, Request{User: "u1", Pass: "new"}, "")
 		a := mustNew(t, Options{Users: []User{o.Users[0], {Name: "u1", Password: hash(t, "new")}}})
 		NewSessions(old).Reload(a)
-		if check(t, a, Request{User: "u0", Pass: "u0"}, "u0"); comparisons.Load() != 3 {
+		check(t, a, Request{User: "u0", Pass: "u0"}, "u0")
+		if comparisons.Load() != 3 {
 			t.Error("an unchanged password was hashed again")
 		}
 		check(t, a, Request{User: "u1", Pass: "u1"}, "")

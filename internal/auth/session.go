@@ -260,7 +260,8 @@ func (s *Session) Close() {
 	s.all.mu.Lock()
 	defer s.all.mu.Unlock()
 	members := s.all.pools[s.pool]
-	if delete(members, s); len(members) == 0 {
+	delete(members, s)
+	if len(members) == 0 {
 		delete(s.all.pools, s.pool)
 	}
 }

@@ -49,7 +49,8 @@ func TestConnectionLimitUnderConcurrency(t *testing.T) {
 				}
 			})
 		}
-		if logins.Wait(); admitted.Load() != want {
+		logins.Wait()
+		if admitted.Load() != want {
 			t.Errorf("%s: %d admitted, want %d", kind, admitted.Load(), want)
 		}
 	}

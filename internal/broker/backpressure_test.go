@@ -76,12 +76,14 @@ func TestAccountLimitSpansQueues(t *testing.T) {
 		queues := make([]WorkQueue, accountWorkMax/workMax*4)
 		for i := range queues {
 			queues[i].Account = flooded
-			if work = queues[i].Add(&out, quarterOfWork); out.Throttle() {
+			work = queues[i].Add(&out, quarterOfWork)
+			if out.Throttle() {
 				t.Fatalf("publish %d waited below the account's limit", i)
 			}
 		}
 		unrelated := WorkQueue{Account: other}
-		if unrelated.Add(&out, quarterOfWork); out.Throttle() {
+		unrelated.Add(&out, quarterOfWork)
+		if out.Throttle() {
 			t.Fatal("a publisher of another account waited")
 		}
 
@@ -89,12 +91,14 @@ func TestAccountLimitSpansQueues(t *testing.T) {
 		q := WorkQueue{Account: flooded}
 		own, began := q.Add(&out, 1), time.Now()
 		time.AfterFunc(time.Millisecond, func() { q.Finish(own, true) })
-		if out.Throttle(); time.Since(began) != time.Millisecond {
+		out.Throttle()
+		if time.Since(began) != time.Millisecond {
 			t.Fatalf("the publisher waited %s for a message that took 1ms", time.Since(began))
 		}
 
 		queues[0].Finish(work, true)
-		if q.Add(&out, 1); out.Throttle() {
+		q.Add(&out, 1)
+		if out.Throttle() {
 			t.Fatal("a publisher waited after the account's backlog had shrunk")
 		}
 	})

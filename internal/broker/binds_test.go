@@ -42,7 +42,8 @@ func TestOnlyAnExactSubscriptionBinds(t *testing.T) {
 				if !a.Binds("in.x", queue) || a.Binds("in.x", "other") {
 					t.Error("the exact subject must bind, and only for its own group")
 				}
-				if stop(); !slices.Equal(changes, []bool{true, false}) {
+				stop()
+				if !slices.Equal(changes, []bool{true, false}) {
 					t.Errorf("the watch reported %v", changes)
 				}
 			})

@@ -39,7 +39,8 @@ func (b *Bulk) End() {
 
 func (b *Bulk) changed(subj string) {
 	if subject.HasWildcard(subj) {
-		if b.wildcards++; b.wildcards > bulkWildcardsMax {
+		b.wildcards++
+		if b.wildcards > bulkWildcardsMax {
 			return
 		}
 	}

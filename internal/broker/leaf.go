@@ -332,7 +332,8 @@ func (a *Account) Observe(fn func(i Interest, on bool)) (cancel func()) {
 	return func() {
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		if o.fns = slices.DeleteFunc(o.fns, func(f *func(Interest, bool)) bool { return f == &fn }); len(o.fns) == 0 {
+		o.fns = slices.DeleteFunc(o.fns, func(f *func(Interest, bool)) bool { return f == &fn })
+		if len(o.fns) == 0 {
 			a.observed.Store(false)
 			o.fns, o.seen, o.named = nil, nil, nil
 		}

@@ -68,7 +68,8 @@ func (c *Client) arrive(a *Account, user, name string) {
 		return
 	}
 	p := &presence{conn: rand.Uint64(), opened: time.Now(), in: d, client: c}
-	if p.name = p.conn; !sharedName(name) {
+	p.name = p.conn
+	if !sharedName(name) {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q%q%q", a.Name(), user, name))
 		p.name = binary.BigEndian.Uint64(sum[:])
 		d.add(p)
@@ -88,7 +89,8 @@ func (c *Client) depart() {
 	if !p.ended.IsZero() {
 		return
 	}
-	if p.ended, p.client = time.Now(), nil; p.owner {
+	p.ended, p.client = time.Now(), nil
+	if p.owner {
 		d.ended = append(d.ended, p)
 	} else {
 		d.remove(p)
@@ -171,7 +173,8 @@ func (d *directory) add(p *presence) {
 }
 
 func (d *directory) remove(p *presence) {
-	if delete(d.byName[p.name], p.conn); len(d.byName[p.name]) == 0 {
+	delete(d.byName[p.name], p.conn)
+	if len(d.byName[p.name]) == 0 {
 		delete(d.byName, p.name)
 	}
 }

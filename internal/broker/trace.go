@@ -184,7 +184,8 @@ func forwardTraced(far farCopy, to string, m *Msg) {
 	}
 	t, header := m.Trace, m.Header
 	if next, ok := t.Forward(peer, able, header); ok {
-		if m.Header = next; !able {
+		m.Header = next
+		if !able {
 			m.Trace = nil
 		}
 		far.remote.Forward(m.Account, to, m, far.plain, far.queues)

@@ -89,8 +89,11 @@ func (c *Client) chargeUnread(written int) {
 		a.unread.mu.Unlock()
 		now := time.Now()
 		*charge = unreadCharge{account: a, began: now, progress: now, acknowledged: c.conn.Acknowledged()}
-	} else if charge.written += written; charge.written >= unreadProgress {
-		charge.progress, charge.written = time.Now(), 0
+	} else {
+		charge.written += written
+		if charge.written >= unreadProgress {
+			charge.progress, charge.written = time.Now(), 0
+		}
 	}
 	a.unread.bytes.Add(int64(bytes - charge.bytes))
 	charge.bytes = bytes

@@ -36,7 +36,8 @@ func (e escaper) Write(b []byte) (int, error) {
 func plainArgs(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {
-		if out[i] = a; mayHoldText(a) {
+		out[i] = a
+		if mayHoldText(a) {
 			out[i] = plainArg{a}
 		}
 	}

@@ -46,7 +46,8 @@ func TestServerLimitCountsAuxiliaryState(t *testing.T) {
 			t.Fatalf("refused after only %d bytes of ids", n*idLen)
 		}
 		for i := 0; !errors.Is(propose(stream.EncodeLeases(stream.KindLeaseGrant, api.LeaseID(uint64(i), time.Hour))), ErrNoSpace); i++ {
-			if time.Sleep(10 * time.Millisecond); i > 1000 {
+			time.Sleep(10 * time.Millisecond)
+			if i > 1000 {
 				t.Fatal("a full server grants leases")
 			}
 		}

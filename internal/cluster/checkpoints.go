@@ -55,7 +55,8 @@ func (q *checkpointQueue) take(logBytes int64) []*Stream {
 	}
 	n, q.admitted = min(n-q.admitted, len(q.waiting)), 0
 	turn := q.waiting[:n:n]
-	if q.waiting, q.logBytes = q.waiting[n:], logBytes; len(q.waiting) == 0 {
+	q.waiting, q.logBytes = q.waiting[n:], logBytes
+	if len(q.waiting) == 0 {
 		q.waiting = nil // The array would keep deleted streams alive.
 	}
 	return turn

@@ -101,7 +101,8 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 		}
 		// A message that fills most of a frame too large to recycle keeps the frame instead of copying it.
 		keeps := frameBytes > bufpool.MaxBytes && len(m.Entries) == 1 && len(m.Entries[0].Data) > frameBytes*7/8
-		if payload = rest; recycle && !keeps {
+		payload = rest
+		if recycle && !keeps {
 			peer.Detach(m)
 		}
 		g := h.c.group(wal.GroupID(id))

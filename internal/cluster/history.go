@@ -161,7 +161,8 @@ func (l *lossMarks) tick(reg *registry, caughtUp bool) {
 	})
 	if l.dirty {
 		err := l.all.Save(l.host.Options.FS, l.host.Options.Dir)
-		if l.dirty = err != nil; l.dirty {
+		l.dirty = err != nil
+		if l.dirty {
 			l.host.Options.Logger.Debug("Cannot record that new histories have begun; retrying", "error", err)
 		}
 	}

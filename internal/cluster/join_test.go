@@ -27,7 +27,8 @@ func testLateJoinDisplacesNoLivingServer(t *testing.T) {
 	dead := lives.ServerID() + 1
 	for range 50 {
 		requestJoin(t, via, dead, fmt.Sprintf(`{"server": {"id": %d, "name": "n2", "route": %q}}`, dead, c.routes[2]))
-		if time.Sleep(10 * time.Millisecond); via.Meta().Server(lives.ServerID()).Removed {
+		time.Sleep(10 * time.Millisecond)
+		if via.Meta().Server(lives.ServerID()).Removed {
 			t.Fatal("a server that is gone took the place of one that lives")
 		}
 	}
@@ -93,11 +94,13 @@ func TestServerRemovedBeforeItHasTheState(t *testing.T) {
 			}
 			s := boot()
 			eventually(t, "it is admitted", func() bool { return !s.Identity().Blank() })
-			if time.Sleep(5 * time.Second); down {
+			time.Sleep(5 * time.Second)
+			if down {
 				s.Close()
 			}
 			insist(t, "it is removed", func(done func(error)) { c.servers[0].RemoveServer(s.ServerID(), done) })
-			if time.Sleep(time.Second); down {
+			time.Sleep(time.Second)
+			if down {
 				s = boot()
 			}
 			eventually(t, "it stops", func() bool { return len(stopped) > 0 })

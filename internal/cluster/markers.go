@@ -83,7 +83,8 @@ func (s *Stream) compactMarkers(now time.Time) {
 		for last := pass.Left.To; !pass.Done() && s.leads() && loop.Sleep(s.c.Ctx, markerPause); {
 			// One batch per round trip would fall behind writers that pipeline, so a round grows with their writes.
 			written := m.State().LastSeq - last
-			if last += written; !s.compactRound(&pass, int(min(1+written/writesPerBatch, compactBatchesMax))) {
+			last += written
+			if !s.compactRound(&pass, int(min(1+written/writesPerBatch, compactBatchesMax))) {
 				return
 			}
 		}

@@ -95,7 +95,8 @@ func (s *Stream) configure() {
 	next.Writers = a.Config.MayHoldWriters() && s.c.Understands(meta.FormatAudit)
 	next.Retains = next.Config.Retain() > 0 && s.c.Understands(meta.FormatRetain)
 	next.Links = next.Retains && s.c.Understands(meta.FormatRetainLinks)
-	if next.Branch = s.branchWith(a, m, r.ID()); next.Branch == nil && m.Promotes(&a.Config) && s.c.Understands(meta.FormatRestore) {
+	next.Branch = s.branchWith(a, m, r.ID())
+	if next.Branch == nil && m.Promotes(&a.Config) && s.c.Understands(meta.FormatRestore) {
 		next.Jump = api.RevisionJump
 	}
 	command := stream.EncodeConfigure(next)

@@ -28,7 +28,8 @@ func TestExplicitBootstrap(t *testing.T) {
 			}
 		}
 		for i, s := range c.servers {
-			if c.formed(i); s.Host.Options.MayBootstrap() {
+			c.formed(i)
+			if s.Host.Options.MayBootstrap() {
 				t.Errorf("server %d has kept its mark", i)
 			}
 		}

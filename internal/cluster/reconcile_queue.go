@@ -53,7 +53,8 @@ func (q *changeQueue) pop(except []string) (meta.Key, bool) {
 	k := keys[0]
 	copy(q.turns[1:], q.turns[:i])
 	q.turns, q.served, q.isServed = q.turns[1:], k.Account, len(keys) > 1
-	if q.byAccount[k.Account] = keys[1:]; !q.isServed {
+	q.byAccount[k.Account] = keys[1:]
+	if !q.isServed {
 		delete(q.byAccount, k.Account)
 	}
 	if q.queued[k] < q.round {

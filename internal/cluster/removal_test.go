@@ -159,7 +159,8 @@ func TestRemovedServerReturnsItsReplicas(t *testing.T) {
 		c.read(1, "KV_two", "$KV.two.k", "v")
 
 		c.start(2)
-		if time.Sleep(5 * time.Second); c.servers[0].Reachable(c.servers[2].ServerID()) || len(c.servers[0].Meta().Servers()) != 2 {
+		time.Sleep(5 * time.Second)
+		if c.servers[0].Reachable(c.servers[2].ServerID()) || len(c.servers[0].Meta().Servers()) != 2 {
 			t.Error("the removed server is admitted although nothing needs it")
 		}
 	})
@@ -211,7 +212,8 @@ func TestMetaVotersSpreadOverZones(t *testing.T) {
 		})
 		time.Sleep(time.Second)
 		applied := c.servers[0].Meta().Applied().Index
-		if time.Sleep(10 * time.Second); c.servers[0].Meta().Applied().Index != applied {
+		time.Sleep(10 * time.Second)
+		if c.servers[0].Meta().Applied().Index != applied {
 			t.Error("the meta group keeps changing")
 		}
 	})

@@ -162,7 +162,8 @@ func (r *recovery) readContents(a *meta.Stream, c *Conflict) (err error) {
 	}
 	defer func() { err = errors.Join(err, e.Close()) }()
 	st := e.State()
-	if c.Messages, c.LastSeq = st.Msgs, st.LastSeq; st.LastTime != 0 {
+	c.Messages, c.LastSeq = st.Msgs, st.LastSeq
+	if st.LastTime != 0 {
 		c.LastWrite = time.Unix(0, st.LastTime).UTC()
 	}
 	if log, _ := r.c.Log.State(wal.GroupID(a.Group)); log.Hard.Commit > e.Applied().Index {

@@ -71,7 +71,8 @@ func (rd *restoredDisk) open(id host.Identity) (err error) {
 // caller holds the lock.
 func (rd *restoredDisk) recordRun() {
 	err := rd.replace(rd.timeline.WithRun(host.TimelineRun{ID: host.RandomID(), Start: rd.start}))
-	if rd.recorded = err == nil; err != nil {
+	rd.recorded = err == nil
+	if err != nil {
 		rd.c.opts.Logger.Debug("Failed to record this server start in the timeline file, which detects restored disks; retrying", "error", err)
 	}
 }

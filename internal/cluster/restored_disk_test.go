@@ -36,7 +36,8 @@ func newRestorable(t *testing.T, n int, options func(*Options)) *restorable {
 		i := slices.Index(c.fs, o.FS)
 		o.Route.Tags = []string{o.Name}
 		o.OnFatal = func(err error) {
-			if c.restart[i].Store(true); !errors.Is(err, ErrRestart) {
+			c.restart[i].Store(true)
+			if !errors.Is(err, ErrRestart) {
 				t.Errorf("n%d stops: %v", i, err)
 			}
 		}
@@ -157,7 +158,8 @@ func TestRestoredDiskLacksOnlyReplica(t *testing.T) {
 		runInBubble(t, fmt.Sprint("format held ", held), func(t *testing.T) {
 			var behind atomic.Int64 // A VM snapshot restores the clock too.
 			c := newRestorable(t, 3, func(o *Options) {
-				if o.HoldFormat = held; o.Name == "n0" {
+				o.HoldFormat = held
+				if o.Name == "n0" {
 					o.WallClock = func() int64 { return time.Now().UnixNano() - behind.Load() }
 				}
 			})

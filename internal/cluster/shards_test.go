@@ -90,12 +90,14 @@ func TestReleasedAccountFreesItsShards(t *testing.T) {
 			c.CreateStream(name, bucket("b", 1, api.MemoryStorage), meta.Limits{}, func(_ *Stream, _ bool, err error) { done <- err })
 			await()
 			used[c.Stream(name, "KV_b").shard] = true
-			if tenants.Release(tenants.Get(name)); tenants.Lookup(name) == nil {
+			tenants.Release(tenants.Get(name))
+			if tenants.Lookup(name) == nil {
 				t.Fatal("an account with a stream was released")
 			}
 			c.DeleteStream(name, "KV_b", func(_ *meta.Stream, err error) { done <- err })
 			await()
-			if tenants.Release(tenants.Get(name)); tenants.Lookup(name) != nil {
+			tenants.Release(tenants.Get(name))
+			if tenants.Lookup(name) != nil {
 				t.Fatal("an account without streams is still held")
 			}
 		}

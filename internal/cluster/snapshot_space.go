@@ -351,7 +351,8 @@ func (h *snapshotHold) check(now time.Time) error {
 			onDisk += log.StaleBytes()
 		}
 	}
-	if h.held = onDisk; onDisk > 0 {
+	h.held = onDisk
+	if onDisk > 0 {
 		if room, _ := h.s.ledger.MeasureRoom(); onDisk > room {
 			return errHoldsTooMuch
 		}

@@ -52,7 +52,8 @@ func TestRetiringSurvivesAFailureAtEveryStep(t *testing.T) {
 			disk := unused.KillClone(1)
 			calls = 0
 			disk.SetHook(func(simfs.Op) error {
-				if calls++; calls > step {
+				calls++
+				if calls > step {
 					return errors.New("the disk fails")
 				}
 				return nil

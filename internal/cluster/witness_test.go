@@ -92,7 +92,8 @@ func TestRefusalOfRemovedServer(t *testing.T) {
 	} {
 		var fatal error
 		c := New(Options{FS: vfs.NewMem(), Name: "n", Route: &Route{}, Logger: logger(t), OnFatal: func(err error) { fatal = err }})
-		if (peerHandler{c}).Refused(hello); !strings.Contains(fmt.Sprint(fatal), "before it held any data") {
+		(peerHandler{c}).Refused(hello)
+		if !strings.Contains(fmt.Sprint(fatal), "before it held any data") {
 			t.Errorf("%s: %v", name, fatal)
 		}
 	}

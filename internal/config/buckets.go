@@ -61,7 +61,8 @@ func (l *loader) bucketRule(v value) BucketRule {
 	flag := func(key string) func(value) {
 		return func(v value) {
 			var on bool
-			if l.boolean(&on)(v); on {
+			l.boolean(&on)(v)
+			if on {
 				rule.Settings[key] = "true"
 			}
 		}

@@ -80,7 +80,8 @@ func FuzzBlocks(f *testing.F) {
 			t.Errorf("Set returns %q", out)
 		}
 		var p Parsed
-		if p.Parse(b); p.Marker != MarkerOf(b) || Get(b, TTL) != nil && !bytes.Equal(p.TTL, Get(b, TTL)) {
+		p.Parse(b)
+		if p.Marker != MarkerOf(b) || Get(b, TTL) != nil && !bytes.Equal(p.TTL, Get(b, TTL)) {
 			t.Errorf("Parse disagrees with Get: %+v", p)
 		}
 		if !bytes.Equal(raw, was) {

@@ -100,7 +100,8 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer js.Conn().Close()
-	if c.js = js; bucket != "" {
+	c.js = js
+	if bucket != "" {
 		c.bucket, err = natskv.Open(ctx, js, bucket)
 	}
 	if err == nil {

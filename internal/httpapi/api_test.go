@@ -73,7 +73,8 @@ func (s *site) send(request string, headers ...string) (*http.Response, error) {
 	r := must(http.NewRequestWithContext(s.Context(), parts[0], s.url+parts[1], strings.NewReader(parts[2])))
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
-		if r.Header.Set(name, value); name == "Host" {
+		r.Header.Set(name, value)
+		if name == "Host" {
 			r.Host = value
 		}
 	}

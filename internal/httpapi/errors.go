@@ -67,7 +67,8 @@ func statusOf(err error) int {
 	}
 	status := classStatuses[natskv.Classify(err)]
 	if reply, ok := errors.AsType[*jetstream.APIError](err); ok {
-		if status = cmp.Or(apiStatuses[reply.ErrorCode], status); reply.Code == http.StatusBadRequest || reply.Code == http.StatusNotFound {
+		status = cmp.Or(apiStatuses[reply.ErrorCode], status)
+		if reply.Code == http.StatusBadRequest || reply.Code == http.StatusNotFound {
 			status = cmp.Or(status, reply.Code)
 		}
 	}

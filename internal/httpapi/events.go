@@ -36,7 +36,8 @@ var operations = map[kv.Operation]string{kv.Put: "PUT", kv.Delete: "DELETE", kv.
 func newEvent(e *natskv.Entry) event {
 	v := event{Key: e.Key, Revision: e.Revision, Operation: operations[e.Operation], Created: e.Created.UTC(), Encoding: "text"}
 	if e.Exists() {
-		if v.Value = string(e.Value); !utf8.Valid(e.Value) {
+		v.Value = string(e.Value)
+		if !utf8.Valid(e.Value) {
 			v.Encoding, v.Value = "base64", base64.StdEncoding.EncodeToString(e.Value)
 		}
 	}

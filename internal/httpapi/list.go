@@ -71,7 +71,8 @@ func (c *call) list() error {
 	}
 	p := page{Keys: make([]listedKey, len(keys))}
 	for i, k := range keys {
-		if p.Keys[i].keyRecord = (keyRecord{k.Key, k.Revision}); values {
+		p.Keys[i].keyRecord = keyRecord{k.Key, k.Revision}
+		if values {
 			e := newEvent(&natskv.Entry{Revision: k.Revision, Created: k.Created, Value: k.Value})
 			p.Keys[i].Created, p.Keys[i].Encoding, p.Keys[i].Value = e.Created, e.Encoding, &e.Value
 		}

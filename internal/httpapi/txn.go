@@ -113,7 +113,8 @@ func (c *call) readTxn() (ops []natskv.Op, changes int, err error) {
 		if err != nil {
 			return nil, 0, failf(http.StatusBadRequest, "step %d: %v", i+1, err)
 		}
-		if ops = append(ops, op); !op.CheckOnly {
+		ops = append(ops, op)
+		if !op.CheckOnly {
 			written[s.Key], changes = true, changes+1
 			common.Del(header.MsgID) // The first write carries the id of the transaction.
 		}

@@ -66,7 +66,8 @@ func (c *call) guardPurge(cs *cluster.Stream, p *stream.Purge, command []byte) [
 
 // respondWithCounts adds a bucket's key counts to resp, if they are known by the deadline, and sends it.
 func (c *call) respondWithCounts(cs *cluster.Stream, resp *api.StreamInfoResponse, deadline time.Time) {
-	if resp.KeyCounts = cs.KeyCounts(); resp.KeyCounts != nil || !kv.IsBucket(cs.Name()) || time.Now().After(deadline) {
+	resp.KeyCounts = cs.KeyCounts()
+	if resp.KeyCounts != nil || !kv.IsBucket(cs.Name()) || time.Now().After(deadline) {
 		c.respond(resp)
 		return
 	}

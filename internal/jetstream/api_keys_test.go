@@ -65,7 +65,8 @@ func TestKeyRequestsMatchAModel(t *testing.T) {
 				for req := (api.RangeRequest{After: key, Limit: 1 + n%3, MaxBytes: n % 2 * 250, Values: true}); req.After != ""; {
 					page := askKeys[api.RangeResponse](s, api.RangeSubject, filter, req)
 					for _, k := range page.Keys {
-						if got = append(got, k.Key); string(k.Value) != model[k.Key] || len(page.Keys) > req.Limit || k.Revision > page.Revision {
+						got = append(got, k.Key)
+						if string(k.Value) != model[k.Key] || len(page.Keys) > req.Limit || k.Revision > page.Revision {
 							t.Fatalf("%s step %d: %+v gives %+v", engine, step, req, page)
 						}
 					}

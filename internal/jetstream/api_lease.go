@@ -94,7 +94,8 @@ func (c leaseCall) scope() subject.Scope {
 // that the sender may write, because the other server does not know the sender's permissions.
 func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 	far := *c.call
-	if far.body = nil; scope != "" {
+	far.body = nil
+	if scope != "" {
 		far.body = header.Set(nil, authz.HeaderScope, string(scope))
 	}
 	return leaseCall{&far, c.cs}

@@ -205,7 +205,8 @@ func (c lockCall) await(req api.LockWaitRequest, interrupted func()) {
 	req.Wait = min(req.Wait, api.LockWaitMax)
 	serve := func(k *lease.Keeper, done func(*api.LockResponse)) { k.AwaitLock(c.key, req, done) }
 	askKeeper(c, "WAIT."+c.bucket+"."+c.key, &req, req.Wait, serve, func(reply *api.LockResponse) {
-		if stop(); reply == nil {
+		stop()
+		if reply == nil {
 			once.Do(interrupted)
 		} else {
 			once.Do(func() { c.report(*reply) })

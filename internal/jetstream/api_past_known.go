@@ -36,7 +36,8 @@ func (k *knownPast) resolve(req *api.ReadAtRequest) (at changelog.Moment, _ *api
 		if req.Time != nil {
 			t = api.Nanos(*req.Time)
 		}
-		if at.Time, name = max(t, 1), momentText(t); req.Revision == nil {
+		at.Time, name = max(t, 1), momentText(t)
+		if req.Revision == nil {
 			at = k.archive.MomentAt(at.Time)
 		}
 	}

@@ -133,7 +133,8 @@ func TestAuditSurvivesAnUpdateThatOmitsIt(t *testing.T) {
 		u.code(t, "$KV.b.k", "", "v")
 		s.wantWriter("b", "k", api.Writer{Account: "$G", User: "u"})
 		s.ok("$JS.API.STREAM.UPDATE.KV_b", keyBucket("b", `"metadata":{"cleat.audit":"false"},`))
-		if u.code(t, "$KV.b.k", "", "v"); s.newestHeader("b", "k") != "" {
+		u.code(t, "$KV.b.k", "", "v")
+		if s.newestHeader("b", "k") != "" {
 			t.Error("a writer is stored after audit was turned off")
 		}
 		if u.code(t, "$JS.API.STREAM.UPDATE.KV_b", "", keyBucket("b", `"metadata":{"cleat.audit":"yes"},`)) == 0 {

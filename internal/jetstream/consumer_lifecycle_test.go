@@ -57,10 +57,12 @@ func (s jobQueueTest) state() *api.ConsumerInfo {
 // wantDeletedAfter checks that the consumer outlives the duration by less than a second.
 func (s jobQueueTest) wantDeletedAfter(d time.Duration) {
 	s.t.Helper()
-	if time.Sleep(d - 100*time.Millisecond); s.state() == nil {
+	time.Sleep(d - 100*time.Millisecond)
+	if s.state() == nil {
 		s.t.Fatalf("the consumer was deleted before %v", d)
 	}
-	if time.Sleep(time.Second); s.state() != nil {
+	time.Sleep(time.Second)
+	if s.state() != nil {
 		s.t.Fatalf("the consumer outlived %v", d)
 	}
 }

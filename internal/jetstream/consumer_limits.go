@@ -123,7 +123,8 @@ func (c streamCall) unlessConsumersExceed(cfg *api.StreamConfig, fn func()) {
 				check(&e.Config)
 			}
 		}
-		if slices.Sort(names); len(names) > 0 {
+		slices.Sort(names)
+		if len(names) > 0 {
 			c.refuse(api.ErrStreamUpdate.With("change to limits violates consumers: " + strings.Join(slices.Compact(names), ", ")))
 			return
 		}

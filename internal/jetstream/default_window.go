@@ -116,7 +116,8 @@ func (c streamCall) sharedLimits(cfg *api.StreamConfig) (limits []sharedLimit, s
 		}
 	}
 	account.claimed /= float64(cfg.Replicas)
-	if limits = []sharedLimit{account, server}; cfg.Storage == api.MemoryStorage {
+	limits = []sharedLimit{account, server}
+	if cfg.Storage == api.MemoryStorage {
 		limits = append(limits, sharedLimit{total: cmp.Or(c.svc.opts.Defaults.Memory, unknownMemory), claimed: server.claimed})
 	}
 	return limits, stored

@@ -103,7 +103,8 @@ func (e *enablement) track(t *tenant.Account, q *quota.Account) {
 		return
 	}
 	a.answered = e.rounds // Earlier queries were about a released account with the same name.
-	if a.quota, a.own = q, e.svc.status(t.Name).Enabled; a.own {
+	a.quota, a.own = q, e.svc.status(t.Name).Enabled
+	if a.own {
 		a.limits = e.svc.quotas.ownLimits(t.Name)
 		return
 	}
@@ -127,7 +128,8 @@ func (e *enablement) adopted(name string) quota.Tiers {
 func (e *enablement) start() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.started = true; e.svc.opts.Status != nil && e.ctx.Err() == nil {
+	e.started = true
+	if e.svc.opts.Status != nil && e.ctx.Err() == nil {
 		e.group.Go(e.run)
 	}
 }
@@ -207,7 +209,8 @@ func (e *enablement) checkOwn(name string) (changed bool, round uint64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	status, was := e.svc.status(name), a.own
-	if a.own = status.Enabled; a.own {
+	a.own = status.Enabled
+	if a.own {
 		a.answered = e.rounds // Outstanding answers are obsolete.
 		return a.set(e.svc.quotas.ownLimits(name)), 0
 	}
@@ -248,7 +251,8 @@ func (e *enablement) adopt(name string, round uint64, replies []forward.Outcome)
 // set gives the account a quota, or suspends it if limits is nil. It reports whether the account was suspended or resumed.
 func (a *enabledAccount) set(limits quota.Tiers) (changed bool) {
 	why := api.ErrNotEnabledForAccount
-	if a.limits = limits; limits != nil {
+	a.limits = limits
+	if limits != nil {
 		a.quota.SetLimits(limits)
 		why = nil
 	}

@@ -344,7 +344,8 @@ func (f *fuzzer) restoreArchive(name string) {
 		if f.oneIn(12) {
 			m.Subject = f.text()
 		}
-		if seq = m.Seq; w.Message(m) != nil {
+		seq = m.Seq
+		if w.Message(m) != nil {
 			f.t.Fatal("cannot write the archive")
 		}
 	}

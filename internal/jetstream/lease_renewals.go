@@ -54,7 +54,8 @@ func (q *renewalQueue) add(h *hosted, c leaseCall) {
 		h.renew([]leaseCall{c})
 		return
 	}
-	if q.waiting = append(q.waiting, c); len(q.waiting) == 1 {
+	q.waiting = append(q.waiting, c)
+	if len(q.waiting) == 1 {
 		q.first = now
 		time.AfterFunc(q.window, func() { q.flush(h) })
 	}
@@ -67,8 +68,11 @@ func (q *renewalQueue) flush(h *hosted) {
 	q.waiting = make([]leaseCall, 0, min(len(all), lease.RenewalsMax))
 	if q.last.Sub(q.first) > q.window/2 {
 		q.window = min(2*q.window, gatherMax)
-	} else if q.window /= 2; q.window < gatherMin {
-		q.window = 0
+	} else {
+		q.window /= 2
+		if q.window < gatherMin {
+			q.window = 0
+		}
 	}
 	q.mu.Unlock()
 	for batch := range slices.Chunk(all, lease.RenewalsMax) {
@@ -172,7 +176,8 @@ func answerRenewals(calls []leaseCall, batch []lease.Renewal) {
 			c.respondFar(b)
 			continue
 		}
-		if c.account.total.Add(1); c.reply != "" {
+		c.account.total.Add(1)
+		if c.reply != "" {
 			c.account.broker.PublishPrivate(&out, c.reply, "", nil, b)
 		}
 		c.audit(b)

@@ -151,7 +151,8 @@ func TestMirrorKeepsSlowLinkResponsive(t *testing.T) {
 			time.Sleep(time.Second)
 			begun := time.Now()
 			l.edge.account.Publish(nil, "hub.api.INFO", "$JSC.R.client", nil, nil)
-			if next(t, replies); time.Since(begun) > 3*time.Second {
+			next(t, replies)
+			if time.Since(begun) > 3*time.Second {
 				t.Fatalf("a request took %v", time.Since(begun))
 			}
 		}

@@ -89,7 +89,8 @@ func (c consumerCall) confine(cfg *api.ConsumerConfig) (changed bool) {
 	if said == string(reach) {
 		return false
 	}
-	if cfg.Metadata = maps.Clone(cfg.Metadata); cfg.Metadata == nil {
+	cfg.Metadata = maps.Clone(cfg.Metadata)
+	if cfg.Metadata == nil {
 		cfg.Metadata = make(map[string]string)
 	}
 	cfg.Metadata[api.MetadataReach] = string(reach)

@@ -121,7 +121,8 @@ func TestLeasesAreBounded(t *testing.T) {
 		s.fillWithIDs(time.Hour)
 		var last string
 		for i, id := 0, s.grant(); id != ""; i, id = i+1, s.grant() {
-			if last = id; i > 100 {
+			last = id
+			if i > 100 {
 				t.Fatal("a full account grants leases")
 			}
 		}

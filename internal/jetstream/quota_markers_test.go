@@ -147,7 +147,8 @@ func TestDeleteWithALongMessageFitsTheQuota(t *testing.T) {
 		req, deleted := api.DeleteKeysRequest{Message: longMessage}, uint64(0)
 		for range 50 {
 			r := askKeys[api.DeleteKeysResponse](s, api.DeleteKeysSubject, "k.*", req)
-			if deleted, req.After = deleted+r.Keys, r.Next; r.Next == "" {
+			deleted, req.After = deleted+r.Keys, r.Next
+			if r.Next == "" {
 				break
 			}
 		}

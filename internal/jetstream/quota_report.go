@@ -28,7 +28,8 @@ func (q *quotas) noteUsage(account string, one *quota.Account, held quota.Tiers)
 	own.mu.Lock()
 	own.usage = usage
 	e := &own.excess
-	if e.text, e.counts = text, e.counts+1; text == "" {
+	e.text, e.counts = text, e.counts+1
+	if text == "" {
 		e.counts = 0
 	}
 	first, due := e.counts == 1, e.counts > 1 && time.Since(e.logged) > overQuotaLogEvery

@@ -23,7 +23,8 @@ func TestReadsSkipExpiryBacklog(t *testing.T) {
 		`"duplicate_window":100000000,"metadata":{"cleat.storage":"rocksdb"}`
 	s.create("{" + settings + "}")
 	for i := range 15_000 {
-		if s.account.Publish(nil, fmt.Sprint("$KV.b.old.", i), "", nil, nil); i%3000 == 2999 {
+		s.account.Publish(nil, fmt.Sprint("$KV.b.old.", i), "", nil, nil)
+		if i%3000 == 2999 {
 			s.request("$KV.b.k.expired", "", "secret")
 		}
 	}

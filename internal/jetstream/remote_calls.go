@@ -37,7 +37,8 @@ func (c *call) relay(o forward.Outcome) {
 		c.refuse(api.ErrKeysDenied.With("the server with this bucket's data cannot apply the user's grants; upgrade all servers"))
 		return
 	}
-	if c.refused = o.Refused; c.via != nil {
+	c.refused = o.Refused
+	if c.via != nil {
 		c.respondFar(o.Body)
 		return
 	}

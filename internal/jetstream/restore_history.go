@@ -14,7 +14,8 @@ import (
 // describeState sets a stream's state, history and source positions in info, as of one moment.
 func describeState(m *stream.Stream, info *api.StreamInfo) {
 	_ = m.View(func(r storage.Reader) { // A failed read stops the replica, and leaves the positions out.
-		if info.State, info.History = stream.StateOf(r), m.History(); len(info.Sources) == 0 || len(info.Sources) != len(info.Config.Sources) {
+		info.State, info.History = stream.StateOf(r), m.History()
+		if len(info.Sources) == 0 || len(info.Sources) != len(info.Config.Sources) {
 			return
 		}
 		if l, err := m.Lineage(r); err == nil {
@@ -32,7 +33,8 @@ func (r *restore) recordLineage() error {
 		return nil
 	}
 	h := api.FirstHistory(time.Unix(0, r.cs.Assignment().Created))
-	if h.Cause = api.CauseRestore; r.lineage.History.Valid() {
+	h.Cause = api.CauseRestore
+	if r.lineage.History.Valid() {
 		h.DescendFrom(r.lineage.History)
 		h.Branch = min(r.lineage.Revision, r.last)
 		h.Skipped = r.last - h.Branch

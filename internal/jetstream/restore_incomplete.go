@@ -32,7 +32,8 @@ func (a *activeRestores) add(key meta.Key, n int) (now int) {
 	if a.count == nil {
 		a.count = map[meta.Key]int{}
 	}
-	if a.count[key] += n; a.count[key] == 0 {
+	a.count[key] += n
+	if a.count[key] == 0 {
 		delete(a.count, key)
 	}
 	return a.count[key]

@@ -28,7 +28,8 @@ func archiveOf(t *testing.T, consumers []*backup.Consumer, first uint64, message
 		}
 	}
 	for i, m := range messages {
-		if m.Seq = first + uint64(i); m.Subject == "" {
+		m.Seq = first + uint64(i)
+		if m.Subject == "" {
 			continue
 		}
 		if err := w.Message(&m); err != nil {

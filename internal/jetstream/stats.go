@@ -70,7 +70,8 @@ func (s *Service) Followed(cs *cluster.Stream) (all []api.ConsumerInfo) {
 	for _, e := range entries {
 		held := m.Freeze()
 		info := m.Consumers().Info(held, cs.Name(), e, s.delivery.Now())
-		if held.Release(); m.Err() == nil {
+		held.Release()
+		if m.Err() == nil {
 			info.Cluster = h.ClusterOf(true, e.Created)
 			info.NumPending = 0 // Only the leader reports it, because dashboards add it up over all servers.
 			all = append(all, *info)

@@ -38,7 +38,8 @@ func TestViolationEndsOnlyItsOwnWaits(t *testing.T) {
 		if errors.Is(ctx.Err(), ErrDenied) != tc.ends {
 			t.Errorf("%+v: the wait's error is %v", tc, ctx.Err())
 		}
-		if cancel(); len(c.mu.waits) != 0 {
+		cancel()
+		if len(c.mu.waits) != 0 {
 			t.Errorf("%+v: the wait is still registered", tc)
 		}
 	}

@@ -70,7 +70,8 @@ func (b *Bucket) EnableKeyTTLs(ctx context.Context) (on bool, err error) {
 	unchanged := errors.New("unchanged")
 	err = b.js.EditBucket(ctx, b.Name, func(info *jetstream.StreamInfo) (jetstream.StreamConfig, error) {
 		cfg := info.Config
-		if on = cfg.AllowMsgTTL; !ConfigOf(&cfg).KeyTTLsOnDemand() {
+		on = cfg.AllowMsgTTL
+		if !ConfigOf(&cfg).KeyTTLsOnDemand() {
 			return cfg, unchanged
 		}
 		cfg.AllowMsgTTL, cfg.SubjectDeleteMarkerTTL = true, api.OnDemandMarkerTTL

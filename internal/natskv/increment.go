@@ -90,7 +90,8 @@ func (c *Counters) lookUp(ctx context.Context, key string) (r counterRoute, err 
 	}
 	// Extension concludes from silence that a request is unknown, so it must never carry a real increment.
 	err = r.origin.js.Extension(ctx, r.origin.incrementSubject(key), r.origin.Info.Config.Name, &api.IncrementRequest{Probe: true}, nil)
-	if r.native = err == nil; lacksIncrements(err) {
+	r.native = err == nil
+	if lacksIncrements(err) {
 		return r, nil
 	}
 	return r, err

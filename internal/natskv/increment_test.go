@@ -35,7 +35,8 @@ const counterUsers = `authorization { users: [{user: request, password: pw},
 	{user: fallback, password: pw, permissions: {publish: {deny: ["$JS.API.CLEAT.INCR.>", "$JS.API.CLEAT.LOCK.>"]}}}] }`
 
 func (r *counterRig) must(err error) {
-	if r.Helper(); err != nil {
+	r.Helper()
+	if err != nil {
 		r.Fatal(err)
 	}
 }

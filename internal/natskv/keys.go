@@ -30,7 +30,8 @@ func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, 
 		return nil, false, jetstream.ErrInvalidKey
 	}
 	for req := (api.RangeRequest{After: o.After, Values: o.Values, MaxBytes: o.MaxBytes}); ; {
-		if req.Limit = api.RangeLimitMax; o.Limit > 0 {
+		req.Limit = api.RangeLimitMax
+		if o.Limit > 0 {
 			req.Limit = min(req.Limit, o.Limit-len(keys))
 		}
 		var page api.RangeResponse
@@ -65,7 +66,8 @@ func (b *Bucket) scanPage(ctx context.Context, o PageOptions) (keys []api.RangeK
 	err = b.Scan(ctx, WatchOptions{Filter: o.Filter, NoValues: !o.Values}, func(e *Entry) {
 		if e.Exists() && e.Key > o.After && (!more || e.Key < beyond) {
 			keys = append(keys, api.RangeKey{Key: e.Key, Revision: e.Revision, Created: e.Created.UTC(), Value: e.Value})
-			if size += len(e.Value); o.Limit > 0 && len(keys)/2 > o.Limit || o.boundsValues() && size/2 > o.MaxBytes {
+			size += len(e.Value)
+			if o.Limit > 0 && len(keys)/2 > o.Limit || o.boundsValues() && size/2 > o.MaxBytes {
 				trim()
 			}
 		}

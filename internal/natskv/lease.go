@@ -113,7 +113,8 @@ func (a API) Leases(ctx context.Context, bucket string) (all []api.LeaseInfo, er
 		if err != nil {
 			return nil, err
 		}
-		if all = append(all, page.Leases...); !page.More || len(page.Leases) == 0 {
+		all = append(all, page.Leases...)
+		if !page.More || len(page.Leases) == 0 {
 			return all, nil
 		}
 	}

@@ -91,7 +91,8 @@ func (b *Bucket) ChangePages(ctx context.Context, filter string, req api.ReadAtR
 		}
 		backward, done := req.Last > 0, page.Remaining.From > page.Remaining.To
 		if backward {
-			if req.Last -= len(page.Entries); req.Last <= 0 {
+			req.Last -= len(page.Entries)
+			if req.Last <= 0 {
 				from, done = page.Entries[len(page.Entries)-1].Revision, true
 			}
 		}
@@ -102,7 +103,8 @@ func (b *Bucket) ChangePages(ctx context.Context, filter string, req api.ReadAtR
 		if done {
 			return cutoff, nil
 		}
-		if req.Changes, req.Time, req.Ago = page.Remaining, nil, 0; !backward {
+		req.Changes, req.Time, req.Ago = page.Remaining, nil, 0
+		if !backward {
 			from = page.Remaining.From
 		}
 	}

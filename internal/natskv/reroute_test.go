@@ -43,7 +43,8 @@ func (b *balancer) serve(conn net.Conn, name string) {
 		case "PING":
 			go fmt.Fprint(conn, "PONG\r\n")
 		case "PUB", "HPUB":
-			if b.requests.Add(1); name != "silent" && strings.HasPrefix(f[2], nats.InboxPrefix) {
+			b.requests.Add(1)
+			if name != "silent" && strings.HasPrefix(f[2], nats.InboxPrefix) {
 				go fmt.Fprintf(conn, "HMSG %s 1 %d %d\r\n%s%s\r\n", f[2], len(head), len(head)+len(body), head, body)
 			}
 		}

@@ -147,8 +147,11 @@ func (b *Bucket) commit(ctx context.Context, batch []member) (revision uint64, e
 		}
 		if !op.Splittable || b.fits(m) {
 			messages = append(messages, m)
-		} else if messages = append(messages, b.split(m)...); largest == nil || len(op.Value) > largest.Size {
-			largest = &PartsError{Key: op.Key, Size: len(op.Value)}
+		} else {
+			messages = append(messages, b.split(m)...)
+			if largest == nil || len(op.Value) > largest.Size {
+				largest = &PartsError{Key: op.Key, Size: len(op.Value)}
+			}
 		}
 	}
 	for _, m := range messages { // nats.go would refuse it only after the batch has taken a slot on the server.

@@ -48,7 +48,8 @@ func (b *Bucket) split(m *nats.Msg) (parts []*nats.Msg) {
 		end := min(offset+room, len(m.Data))
 		part := &nats.Msg{Subject: m.Subject, Header: maps.Clone(m.Header), Data: m.Data[offset:end]}
 		part.Header.Set(api.HeaderBatchPart, fmt.Sprint(m.Header.Get(header.BatchSequence), " ", offset, " ", len(m.Data)))
-		if part.Header.Del(header.BatchSequence); end < len(m.Data) {
+		part.Header.Del(header.BatchSequence)
+		if end < len(m.Data) {
 			part.Header.Del(header.BatchCommit)
 		}
 		parts = append(parts, part)

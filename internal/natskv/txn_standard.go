@@ -85,7 +85,8 @@ func (b *Bucket) resolveAbsent(ctx context.Context, ops []Op) ([]Op, error) {
 			if err != nil {
 				return nil, err
 			}
-			if op.Revision = new(uint64); !e.Exists() {
+			op.Revision = new(uint64)
+			if !e.Exists() {
 				op.Revision = &e.Revision
 			}
 			op.Absent = false

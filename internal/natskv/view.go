@@ -29,7 +29,8 @@ type Snapshot struct {
 }
 
 func (s *Snapshot) apply(e *Entry) {
-	if s.Revision = e.Revision; e.Exists() {
+	s.Revision = e.Revision
+	if e.Exists() {
 		s.Keys[e.Key] = e
 	} else {
 		delete(s.Keys, e.Key)
@@ -90,7 +91,8 @@ func (v *view) follow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if v.bucket = b; v.at.start != nil && v.at.start.Epoch == b.History.ID {
+	v.bucket = b
+	if v.at.start != nil && v.at.start.Epoch == b.History.ID {
 		return v.resume(ctx)
 	}
 	v.at = feedPosition{}
@@ -103,7 +105,8 @@ func (v *view) follow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if v.show(); !synced {
+	v.show()
+	if !synced {
 		return nil
 	}
 	return v.poll(ctx, w)
@@ -198,7 +201,8 @@ func (v *view) gather(ctx context.Context, w *Watcher, deadline time.Time) (chan
 		if e != nil && e.Key == v.filter && len(w.feed.removals) == 0 {
 			return changes, true, nil // No state of a single key is part of a transaction, and Observe reports each.
 		}
-		if deadline = first.Add(holdMax); !w.settled {
+		deadline = first.Add(holdMax)
+		if !w.settled {
 			continue
 		}
 		if e != nil && !v.bucket.reportsHistory && e.Header.Get(header.BatchID) != "" && e.Header.Get(header.BatchCommit) == "" {

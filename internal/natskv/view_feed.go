@@ -43,7 +43,8 @@ type feedState struct {
 // reached advances the position to a revision that the server has passed.
 func (w *Watcher) reached(revision uint64) {
 	if f := &w.feed; f.start != nil {
-		if f.revision, f.heard = max(f.revision, revision), time.Now(); w.settled {
+		f.revision, f.heard = max(f.revision, revision), time.Now()
+		if w.settled {
 			f.revision = max(f.revision, f.announced)
 		}
 	}
@@ -59,7 +60,8 @@ func (w *Watcher) feedStatus(m *nats.Msg) error {
 		return nil
 	}
 	var e api.FeedEvent
-	if w.received++; json.Unmarshal(m.Data, &e) != nil || e.Seq != w.received {
+	w.received++
+	if json.Unmarshal(m.Data, &e) != nil || e.Seq != w.received {
 		return fmt.Errorf("%w: a message was lost", ErrInterrupted)
 	}
 	if e.Seq == 1 {
@@ -116,12 +118,14 @@ func (v *view) resume(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if missed = append(missed, changes...); !whole || !w.feed.continues(&at) {
+		missed = append(missed, changes...)
+		if !whole || !w.feed.continues(&at) {
 			v.at = feedPosition{}
 			return nil
 		}
 	}
-	if v.at = (feedPosition{}); !v.apply(w, missed) {
+	v.at = feedPosition{}
+	if !v.apply(w, missed) {
 		return nil
 	}
 	// All disks may have gone back to snapshots, which starts no new epoch. That needs a restart of every replica.

@@ -51,7 +51,8 @@ func (v *view) complete(ctx context.Context, w *Watcher) (bool, error) {
 		Skips uint64 `json:"num_skips"`
 	}
 	err := v.bucket.js.Request(ctx, "CONSUMER.INFO."+v.bucket.Info.Config.Name+"."+w.consumer, nil, &info)
-	if v.blind = Denied(err); NoEffect(err) {
+	v.blind = Denied(err)
+	if NoEffect(err) {
 		return false, nil
 	}
 	return err == nil && info.Skips == 0, err
@@ -72,7 +73,8 @@ func (v *view) check(ctx context.Context, w *Watcher, s *Snapshot) (bool, error)
 			return false, nil
 		}
 	}
-	if v.bucket = now; is.LastSeq == was.LastSeq || v.blind {
+	v.bucket = now
+	if is.LastSeq == was.LastSeq || v.blind {
 		return true, nil
 	}
 	return v.complete(ctx, w)

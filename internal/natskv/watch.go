@@ -160,7 +160,8 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
 	if !w.live && w.received >= w.initial {
 		// The view's last revision may belong to another key, or to a marker that is gone.
-		if w.live = true; w.start != nil && w.start.Revision > w.revision {
+		w.live = true
+		if w.start != nil && w.start.Revision > w.revision {
 			w.passed = w.start.Revision
 		}
 		return nil, nil
@@ -184,7 +185,8 @@ func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
 			}
 			switch err := w.control(m); {
 			case errors.Is(err, errFeedEvent) && !w.live:
-				if w.live = w.settled; w.live {
+				w.live = w.settled
+				if w.live {
 					return nil, nil
 				}
 			case err != nil:
@@ -203,10 +205,12 @@ func (w *Watcher) entry(m *nats.Msg) (*Entry, error) {
 	if err != nil {
 		return nil, err
 	}
-	if w.received++; meta.Sequence.Consumer != w.received {
+	w.received++
+	if meta.Sequence.Consumer != w.received {
 		return nil, fmt.Errorf("%w: a message was lost", ErrInterrupted)
 	}
-	if w.settled = meta.NumPending == 0; w.settled {
+	w.settled = meta.NumPending == 0
+	if w.settled {
 		w.initial = w.received
 	}
 	if meta.Sequence.Stream <= w.revision {
@@ -355,7 +359,8 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 			fn(nil, ErrMissedDeletes)
 		}
 		err = w.each(ctx, func(e *Entry) {
-			if progress(); o.Resume && e != nil {
+			progress()
+			if o.Resume && e != nil {
 				last = e
 			}
 			fn(e, nil)

@@ -90,7 +90,8 @@ func TestCutOffServerDismissesRequesters(t *testing.T) {
 						if forwarded := strings.Contains(test.subject, "ON3") && delay < 5*time.Second; err != nil && err != nats.ErrNoResponders && !forwarded {
 							t.Errorf("%s after %s got no reply: %v", test.name, delay, err)
 						}
-						if time.Sleep(6 * time.Second); nc.IsConnected() != (test.stays || keep) {
+						time.Sleep(6 * time.Second)
+						if nc.IsConnected() != (test.stays || keep) {
 							t.Errorf("%s after %s, keep_request_clients %t: connected %t", test.name, delay, keep, nc.IsConnected())
 						}
 					})
@@ -198,11 +199,13 @@ func TestNoHeartbeatHidesLostDeliveries(t *testing.T) {
 				if test.purge {
 					c.check(c.ask(3, &nats.Msg{Subject: "$JS.API.STREAM.PURGE.KV_" + test.bucket}, new(struct{})))
 				}
-				if time.Sleep(300 * time.Millisecond); test.stop {
+				time.Sleep(300 * time.Millisecond)
+				if test.stop {
 					c.stop(1)
 				}
 				_, sub = c.resubscribe(test.to, sub.Subject)
-				if c.expectNext(sub, test.want); test.want != "" {
+				c.expectNext(sub, test.want)
+				if test.want != "" {
 					c.expectNext(sub, "Idle Heartbeat")
 				}
 			})
@@ -220,7 +223,8 @@ func TestMovedWatcherIsDismissed(t *testing.T) {
 		nc, sub = c.resubscribe(1, sub.Subject)
 		c.expectNext(sub, "1 old")
 		c.partition.set(1)
-		if time.Sleep(6 * time.Second); nc.IsConnected() {
+		time.Sleep(6 * time.Second)
+		if nc.IsConnected() {
 			t.Error("the watcher is still connected to the cut-off server")
 		}
 	})

@@ -115,7 +115,8 @@ func (ln *leafNodes) apiSharing(c *config.Config) map[string]leaf.APISharing {
 		} else if signed := ln.n.accounts.signed(); signed != nil && signed.Known(name) != nil {
 			serves = serves && signed.Known(name).Claims.Limits.IsJSEnabled()
 		}
-		if roles[name] = leaf.APIForward; serves {
+		roles[name] = leaf.APIForward
+		if serves {
 			roles[name] = leaf.APIServe
 		}
 	}

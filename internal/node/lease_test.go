@@ -56,7 +56,8 @@ func (c leaseCluster) ask(i int, m *nats.Msg, reply any) error {
 		return err
 	}
 	var h api.Header
-	if c.check(json.Unmarshal(answer.Data, &h)); h.Error != nil {
+	c.check(json.Unmarshal(answer.Data, &h))
+	if h.Error != nil {
 		return h.Error
 	}
 	return json.Unmarshal(answer.Data, reply)
@@ -94,7 +95,8 @@ func (c leaseCluster) expect(i int, want ...string) {
 	kv, err := js.KeyValue(c.t.Context(), "B")
 	c.check(err)
 	got, err := kv.Keys(c.t.Context())
-	if slices.Sort(got); err != nil && !errors.Is(err, jetstream.ErrNoKeysFound) || !slices.Equal(got, want) {
+	slices.Sort(got)
+	if err != nil && !errors.Is(err, jetstream.ErrNoKeysFound) || !slices.Equal(got, want) {
 		c.t.Fatalf("keys %v, want %v (%v)", got, want, err)
 	}
 }

@@ -64,7 +64,8 @@ func TestLockHandoverIsImmediateThroughEveryServer(t *testing.T) {
 				token := <-tokens
 				late := time.Since(released)
 				e, err := kv.Get(t.Context(), "k")
-				if c.check(err); late > time.Millisecond || e.Revision() != token || string(e.Value()) != fmt.Sprint(i) {
+				c.check(err)
+				if late > time.Millisecond || e.Revision() != token || string(e.Value()) != fmt.Sprint(i) {
 					t.Errorf("waiter %d got token %d after %s; the key has %q at %d", i, token, late, e.Value(), e.Revision())
 				}
 			}
@@ -98,14 +99,16 @@ func TestLockDeadlines(t *testing.T) {
 		time.Sleep(time.Second)
 		c.acquireLock(1, "a", 0, api.LockHeld)
 		_, err := js.PublishMsg(t.Context(), &nats.Msg{Subject: "$KV.B.k", Header: nats.Header{"KV-Operation": {"DEL"}}})
-		if c.check(err); (<-told).Reason != api.LockReasonDeposed {
+		c.check(err)
+		if (<-told).Reason != api.LockReasonDeposed {
 			t.Error("the holder was not told that it is deposed")
 		}
 		obtain("b")
 
 		c.check(js.DeleteKeyValue(t.Context(), "B"))
 		_, err = js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", Replicas: 3})
-		if c.check(err); obtain("c").Epoch == held.Epoch {
+		c.check(err)
+		if obtain("c").Epoch == held.Epoch {
 			t.Error("the recreated bucket has the same epoch")
 		}
 	})

@@ -37,7 +37,8 @@ func runGrayWith(t *testing.T, servers int, config string, test func(*testing.T,
 		defer c.resume()
 		for i := 1; i <= servers; i++ {
 			c.disks[i] = simfs.New(uint64(i), simfs.Journal)
-			if c.start(i, config, 1, 2, 3); i == 3 {
+			c.start(i, config, 1, 2, 3)
+			if i == 3 {
 				time.Sleep(10 * time.Second)
 				c.create(jetstream.KeyValueConfig{Bucket: "B", Replicas: 3})
 			}
@@ -88,7 +89,8 @@ func (c *grayCluster) expectValue(i int, want string) {
 	nc, _ := c.connect(i)
 	defer nc.Close()
 	m, err := nc.RequestWithContext(c.timeout(time.Second), "$JS.API.DIRECT.GET.KV_B.$KV.B.k", nil)
-	if c.check(err); string(m.Data) != want {
+	c.check(err)
+	if string(m.Data) != want {
 		c.t.Fatalf("n%d returned %q %v, want %q", i, m.Data, m.Header, want)
 	}
 }
@@ -97,7 +99,8 @@ func (c *grayCluster) expectDelivery(sub *nats.Subscription, want string) {
 	c.t.Helper()
 	for ctx := c.timeout(5 * time.Second); ; {
 		m, err := sub.NextMsgWithContext(ctx)
-		if c.check(err); string(m.Data) == want {
+		c.check(err)
+		if string(m.Data) == want {
 			return
 		}
 	}
@@ -166,7 +169,8 @@ func TestHungDiskIsNoWorseThanACrash(t *testing.T) {
 
 			// It cannot create a bucket there, but gets a definite error and is moved.
 			m, err := js.Conn().RequestWithContext(c.timeout(time.Second), "$JS.API.STREAM.CREATE.S", []byte(`{"name":"S"}`))
-			if c.check(err); m.Header.Get(api.HeaderIsolated) == "" {
+			c.check(err)
+			if m.Header.Get(api.HeaderIsolated) == "" {
 				t.Errorf("creating a stream: %s", m.Data)
 			}
 			for n := range 3 {
@@ -208,7 +212,8 @@ func TestStopAndRestartAheadOfTheLog(t *testing.T) {
 		c.put(1, "new")
 		time.Sleep(time.Second)
 		m := c.server(3).Stream("$G", "KV_B").Machine()
-		if c.check(m.Checkpoint()); m.State().LastSeq != 2 {
+		c.check(m.Checkpoint())
+		if m.State().LastSeq != 2 {
 			t.Fatal("the replica waits for its disk")
 		}
 		c.stopError = cluster.ErrDiskStalled

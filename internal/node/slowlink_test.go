@@ -61,7 +61,8 @@ func TestBulkTrafficYields(t *testing.T) {
 				c, _ := newSlowCluster(t, 1, 2, 3)
 				for _, name := range []string{"files", "config"} {
 					c.must(1, "$JS.API.STREAM.CREATE."+name, fmt.Sprintf(`{"name":%q,"num_replicas":3,"max_msgs":1}`, name))
-					if time.Sleep(time.Second); c.leader(1, name) != 1 {
+					time.Sleep(time.Second)
+					if c.leader(1, name) != 1 {
 						c.must(1, "$JS.API.STREAM.LEADER.STEPDOWN."+name, `{"placement":{"preferred":"n1"}}`)
 					}
 				}
@@ -97,7 +98,8 @@ func TestBulkTrafficYields(t *testing.T) {
 					})
 				}
 				loaded := median()
-				if t.Logf("%s without the load, %s with it", quiet, loaded); loaded > 2*quiet {
+				t.Logf("%s without the load, %s with it", quiet, loaded)
+				if loaded > 2*quiet {
 					t.Error("small requests take more than twice as long")
 				}
 			})

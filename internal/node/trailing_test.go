@@ -39,7 +39,8 @@ func (c trailingCluster) expectPromptWrites(server int, period time.Duration) {
 	c.t.Helper()
 	for end := time.Now().Add(period); time.Now().Before(end); time.Sleep(300 * time.Millisecond) {
 		start := time.Now()
-		if c.must(server, "S", "v"); time.Since(start) > time.Second {
+		c.must(server, "S", "v")
+		if time.Since(start) > time.Second {
 			c.t.Fatalf("a write took %s", time.Since(start))
 		}
 	}

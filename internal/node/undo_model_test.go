@@ -73,7 +73,8 @@ func (w *undoWorld) last() int { return len(w.states) - 1 }
 // record adds a revision to the model. A nil value deletes the key.
 func (w *undoWorld) record(key string, value *undoValue) {
 	keys := maps.Clone(w.states[w.last()])
-	if delete(keys, key); value != nil {
+	delete(keys, key)
+	if value != nil {
 		keys[key] = undoValue{value.data, len(w.states), value.deadline}
 	}
 	w.states = append(w.states, keys)
@@ -186,7 +187,8 @@ func (w *undoWorld) checkAt(moment any, revision int) {
 		got[key] = "erased"
 	}
 	for key, v := range w.states[revision] {
-		if want[key] = fmt.Sprintf("%d=%s", v.revision, v.data); v.revision <= w.purged[key] {
+		want[key] = fmt.Sprintf("%d=%s", v.revision, v.data)
+		if v.revision <= w.purged[key] {
 			want[key] = "erased"
 		}
 	}

@@ -19,7 +19,8 @@ type Budget struct {
 
 // Fits reports whether both a queue that holds queued bytes and the budget have room for a command of size bytes.
 func (b *Budget) Fits(queued, size int) bool {
-	if queued += size; queued > QueueBytesMax {
+	queued += size
+	if queued > QueueBytesMax {
 		return false
 	}
 	return b == nil || queued <= budgetStep || b.used.Load()+int64(size) <= b.Limit

@@ -188,7 +188,8 @@ func (w *BulkQueue) admit(r *Replica) (limit int) {
 	case !r.inflight.pipeline.open():
 		room = bulkNearBytes
 	}
-	if room -= w.bytes; first > room && len(w.batches) > 0 {
+	room -= w.bytes
+	if first > room && len(w.batches) > 0 {
 		return 0
 	}
 	return max(min(room, bulkWindowBytes), first)

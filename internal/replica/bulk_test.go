@@ -45,7 +45,8 @@ func TestBulkWindowIsSharedInTurns(t *testing.T) {
 			inFlight += r.inflight.bytes
 			done := 0
 			for i, o := range outcomes[g] {
-				if done += o.called; o.called > 0 && (o.err != nil || o.result != i+1) {
+				done += o.called
+				if o.called > 0 && (o.err != nil || o.result != i+1) {
 					t.Fatalf("group %d, command %d: %+v", g, i, *o)
 				}
 			}
@@ -134,7 +135,8 @@ func TestBulkWindowOfSeveralShards(t *testing.T) {
 		large := strings.Repeat("x", bulkWindowBytes*3/4)
 		w.batches, w.bytes = []bulkBatch{{size: len(large)}}, len(large) // The first shard's, which stays in flight.
 		o := second.propose(b[0], large)
-		if second.shard.Turn(false); b[0].awaitsBulk != contended {
+		second.shard.Turn(false)
+		if b[0].awaitsBulk != contended {
 			t.Fatalf("contended is %t, and the second shard waits: %t", contended, b[0].awaitsBulk)
 		}
 		small := first.propose(a[0], "small")
@@ -176,7 +178,8 @@ func TestBulkSharesTheServer(t *testing.T) {
 				}
 				o := b.propose(all[0], value)
 				for b.shard.Turn(false); all[0].awaitsBulk; b.shard.Turn(false) {
-					if clocks.now += time.Millisecond; clocks.now > time.Minute {
+					clocks.now += time.Millisecond
+					if clocks.now > time.Minute {
 						t.Fatal("the pause does not end")
 					}
 					b.shard.SendLate()

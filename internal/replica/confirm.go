@@ -95,10 +95,12 @@ func (f *flow) flushHeartbeat(p *memberFlow, out *turnOutput, now bool) bool {
 	if m == nil {
 		return false
 	}
-	if p.waited++; p.waited < confirmTurns && !now {
+	p.waited++
+	if p.waited < confirmTurns && !now {
 		return true
 	}
-	if p.deferredHeartbeat = nil; m.GetTerm() == f.r.term && f.r.failed == nil && !f.throttleHeartbeat(p, m) {
+	p.deferredHeartbeat = nil
+	if m.GetTerm() == f.r.term && f.r.failed == nil && !f.throttleHeartbeat(p, m) {
 		out.messages = append(out.messages, Outgoing{From: f.r, Message: m})
 	}
 	return false

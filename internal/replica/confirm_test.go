@@ -59,7 +59,8 @@ func TestSparedMemberConfirmsForASilentOne(t *testing.T) {
 	for range confirmTurns {
 		b.bench(b.leader).shard.SendLate()
 	}
-	if b.deliver(); o.called != 1 || o.err != nil {
+	b.deliver()
+	if o.called != 1 || o.err != nil {
 		t.Fatalf("not confirmed by the member that is left: %+v", *o)
 	}
 	if o, _ = b.read(); o.called != 1 || o.err != nil {

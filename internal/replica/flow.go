@@ -62,7 +62,8 @@ func (f *flow) noteReceived(member uint64) {
 	if m := p.throttled; m != nil {
 		// Send the withheld heartbeat now, because reads wait for it. On a high-latency link, a burst of reads can
 		// reach heartbeatsMax before the first response arrives.
-		if p.throttled = nil; m.GetTerm() == f.r.term {
+		p.throttled = nil
+		if m.GetTerm() == f.r.term {
 			f.r.shard.out.messages = append(f.r.shard.out.messages, Outgoing{From: f.r, Message: m})
 		}
 	}
@@ -191,7 +192,8 @@ func (f *flow) withoutRepeatedAcks(write *pb.Message) []*pb.Message {
 // throttleHeartbeat counts a heartbeat, and reports whether it must be withheld because too many are unanswered.
 func (f *flow) throttleHeartbeat(p *memberFlow, m *pb.Message) bool {
 	p.throttled = nil
-	if p.heartbeats++; p.heartbeats > heartbeatsMax && p.heartbeatTick == f.r.ticks {
+	p.heartbeats++
+	if p.heartbeats > heartbeatsMax && p.heartbeatTick == f.r.ticks {
 		if roundOf(m) != 0 {
 			p.throttled = m
 		}

@@ -187,7 +187,8 @@ func TestCommitUpdateIsNotAcknowledged(t *testing.T) {
 		t.Fatalf("the follower sent %d acknowledgements for one put, and applied %d of %d entries", acks, applied, want)
 	}
 	g.follower.shard.Receive(g.follower, probeOf(g.leader, g.follower))
-	if settle(); acks != 2 {
+	settle()
+	if acks != 2 {
 		t.Error("a probe was not answered")
 	}
 }
@@ -222,7 +223,8 @@ func TestCommitUpdateWaitsForNextAppend(t *testing.T) {
 		}
 		return false
 	}
-	if g.offer(delayFrom/2, 7*timedStep, g.put); updates > 0 {
+	g.offer(delayFrom/2, 7*timedStep, g.put)
+	if updates > 0 {
 		t.Errorf("%d commit updates were sent separately", updates)
 	}
 }

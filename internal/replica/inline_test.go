@@ -81,10 +81,12 @@ func TestLengthyReadIsReleasedByTheShard(t *testing.T) {
 	g := newInlineTrio(t)
 	for _, r := range g.reps {
 		o := get(r, "")
-		if g.relay(); o.called != 0 {
+		g.relay()
+		if o.called != 0 {
 			t.Fatalf("member %d ran the callback inline", r.ID())
 		}
-		if g.deliver(); o.called != 1 || o.err != nil {
+		g.deliver()
+		if o.called != 1 || o.err != nil {
 			t.Fatalf("read at member %d: %+v", r.ID(), *o)
 		}
 	}
@@ -98,10 +100,12 @@ func TestInlineTurnNeverApplies(t *testing.T) {
 		t.Fatal("the follower has already applied the write")
 	}
 	get(g.leader, "k")
-	if g.relay(); g.quick.applied != applied {
+	g.relay()
+	if g.quick.applied != applied {
 		t.Fatal("a heartbeat applied an entry inline")
 	}
-	if g.deliver(); g.quick.applied == applied {
+	g.deliver()
+	if g.quick.applied == applied {
 		t.Fatal("the heartbeat was dropped")
 	}
 }
@@ -113,7 +117,8 @@ func TestOtherTermsAreLeftToTheShard(t *testing.T) {
 			r.shard.Turn(false)
 			term := r.term
 			m := &pb.Message{Type: &typ, From: new(r.ID()%3 + 1), To: new(r.ID()), Term: new(term + 1), Context: []byte{1, 0, 0, 0, 0, 0, 0, 0}}
-			if r.shard.ReceiveAll([]Incoming{{r, m}}); r.term != term || r.shard.inbox.idle() {
+			r.shard.ReceiveAll([]Incoming{{r, m}})
+			if r.term != term || r.shard.inbox.idle() {
 				t.Fatalf("member %d handled a %v of a later term inline", r.ID(), typ)
 			}
 		}
@@ -124,10 +129,12 @@ func TestReadDuringATurnIsQueued(t *testing.T) {
 	g := newInlineTrio(t)
 	var o *outcome
 	g.leader.shard.Call(func() { o = get(g.leader, "k") })
-	if g.leader.shard.Turn(false); len(g.leader.reads.asked) != 0 {
+	g.leader.shard.Turn(false)
+	if len(g.leader.reads.asked) != 0 {
 		t.Fatal("a turn ran within another one")
 	}
-	if g.deliver(); o.called != 1 || o.err != nil {
+	g.deliver()
+	if o.called != 1 || o.err != nil {
 		t.Fatalf("read: %+v", *o)
 	}
 }

@@ -33,7 +33,8 @@ func loadedTrio(t *testing.T) (g *trio, leader *Replica, write func()) {
 		}
 		g.deliver()
 		leader.shard.SendLate()
-		if g.deliver(); o.called != 1 || o.err != nil {
+		g.deliver()
+		if o.called != 1 || o.err != nil {
 			t.Fatalf("the write ended with %+v", o)
 		}
 	}
@@ -63,7 +64,8 @@ func TestRoundsReplaceHeartbeatsOnLoadedShard(t *testing.T) {
 	for range silentTicks {
 		g.tick()
 	}
-	if g.deliver(); g.sent[pb.MsgHeartbeat] == 0 {
+	g.deliver()
+	if g.sent[pb.MsgHeartbeat] == 0 {
 		t.Error("heartbeats did not resume after the last write")
 	}
 }
@@ -77,7 +79,8 @@ func TestLoadedLeaderProbesLaggingMember(t *testing.T) {
 	for range heartbeatTicks {
 		g.tick()
 	}
-	if g.deliver(); g.sent[pb.MsgHeartbeat] == 0 {
+	g.deliver()
+	if g.sent[pb.MsgHeartbeat] == 0 {
 		t.Error("a member that missed the round got no heartbeat")
 	}
 }

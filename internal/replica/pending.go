@@ -76,7 +76,8 @@ func (in *pendingProposals) take(limit int) (batches []*pack, returning bool) {
 		in.bytes, in.commands = in.bytes-p.commandBytes, in.commands-len(p.waiters)
 		n++
 	}
-	if batches = in.batches[:n:n]; n > 0 {
+	batches = in.batches[:n:n]
+	if n > 0 {
 		in.usual = len(batches[0].waiters)
 	}
 	in.batches = append([]*pack(nil), in.batches[n:]...)

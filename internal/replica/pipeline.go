@@ -144,7 +144,8 @@ func (s *Shard) resumeProposals(r *Replica) {
 	switch {
 	case r.awaitsBulk: // The window wakes it.
 	case !r.full():
-		if r.held = false; r.pending.resume() {
+		r.held = false
+		if r.pending.resume() {
 			s.push(event{kind: evProposals, r: r})
 		}
 	case r.admitAppends() == admitAfterPause && r.pending.resume():

@@ -169,7 +169,8 @@ func TestPipelineDefersNoMember(t *testing.T) {
 
 func TestNearbyRequestsShareRounds(t *testing.T) {
 	eachRequest(t, 4*timedStep, timedStep, func(t *testing.T, g *timedTrio, request func(func(error))) {
-		if g.offer(300, timedStep, request); g.peakRounds != 1 {
+		g.offer(300, timedStep, request)
+		if g.peakRounds != 1 {
 			t.Errorf("%d rounds were in flight", g.peakRounds)
 		}
 	})
@@ -177,10 +178,12 @@ func TestNearbyRequestsShareRounds(t *testing.T) {
 
 func TestSlowDiskBatchesOnlyAppends(t *testing.T) {
 	g := newTimedTrio(t, 2*time.Millisecond, 5*time.Millisecond)
-	if g.offer(300, time.Millisecond, g.put); g.peakRounds != 1 {
+	g.offer(300, time.Millisecond, g.put)
+	if g.peakRounds != 1 {
 		t.Errorf("%d rounds of appends were in flight", g.peakRounds)
 	}
-	if g.offer(300, 3*timedStep, g.leader.ReadIndex); g.peakRounds < 4 {
+	g.offer(300, 3*timedStep, g.leader.ReadIndex)
+	if g.peakRounds < 4 {
 		t.Errorf("only %d rounds of reads were in flight", g.peakRounds)
 	}
 }
@@ -228,7 +231,8 @@ func TestQueueingClosesPipeline(t *testing.T) {
 		{"longer route", 500, 30 * time.Millisecond, true},
 		{"shorter route", 1, 300 * time.Microsecond, false},
 	} {
-		if rounds(c.n, c.took); (p.admit(now, 1) == admitNow) != c.pipelined {
+		rounds(c.n, c.took)
+		if (p.admit(now, 1) == admitNow) != c.pipelined {
 			t.Errorf("%s: %+v", c.name, p)
 		}
 	}
@@ -262,7 +266,8 @@ func TestReadNeverTakesEarlierAnswer(t *testing.T) {
 	}
 	for _, c := range []struct{ answer, done int }{{0, 1}, {0, 1}, {2, 3}, {1, 3}, {3, 4}} {
 		g.follower.shard.Receive(g.follower, answers[c.answer])
-		if g.step(); !slices.Equal(done, []int{0, 1, 2, 3}[:c.done]) {
+		g.step()
+		if !slices.Equal(done, []int{0, 1, 2, 3}[:c.done]) {
 			t.Fatalf("after answer %d, reads %v are done", c.answer, done)
 		}
 	}
@@ -306,7 +311,8 @@ func TestBacklogBehindRoundIsNotDropped(t *testing.T) {
 		propose := func(size int) {
 			waiting++
 			err := g.leader.Propose(make([]byte, size), waiterFunc(func(err error) {
-				if waiting--; err != nil {
+				waiting--
+				if err != nil {
 					t.Fatalf("a command of %d bytes failed: %v", size, err)
 				}
 			}))

@@ -77,7 +77,8 @@ func (g *readLeaseGrantor) register(member, commit, last uint64) bool {
 	h, now := &g.holders[i], g.r.cfg.Leases.Clock()
 	g.r.flow.noteRead(member) // Its appends must not be deferred.
 	current := g.acked(member) >= h.owed
-	if h.requested, h.owed = now, last; current {
+	h.requested, h.owed = now, last
+	if current {
 		h.expires = now + LeaseWait
 	}
 	return current

@@ -90,7 +90,8 @@ func TestReadOnRemovedLeader(t *testing.T) {
 	for _, when := range []string{"before", "after"} {
 		var got error
 		g.r[3].ReadIndex(func(err error) { got = err })
-		if g.deliver(10); !errors.Is(got, ErrUnavailable) {
+		g.deliver(10)
+		if !errors.Is(got, ErrUnavailable) {
 			t.Errorf("a read %s the removal: %v", when, got)
 		}
 	}

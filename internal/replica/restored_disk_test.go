@@ -35,7 +35,8 @@ func (b *bench) deliver(r *Replica, all ...*pb.Message) {
 // wait lets ticks pass, each with a copy of the message if there is one.
 func (b *bench) wait(r *Replica, ticks int, each func() *pb.Message) {
 	for range ticks {
-		if b.shard.Turn(true); each != nil {
+		b.shard.Turn(true)
+		if each != nil {
 			b.shard.Receive(r, each())
 		}
 		b.deliver(r)
@@ -112,12 +113,14 @@ func TestFollowerDoesNotAcknowledgeLeaderThatLacksCommittedEntries(t *testing.T)
 	b.win(leader)
 	report := message(pb.MsgHeartbeatResp, 2, 1, leader.Status().Term)
 	report.Context = reports[0].GetContext()
-	if b.deliver(leader, report); !errors.Is(leader.Status().Stopped, ErrLost) {
+	b.deliver(leader, report)
+	if !errors.Is(leader.Status().Stopped, ErrLost) {
 		t.Errorf("the leader continues after the report: %+v", leader.Status())
 	}
 
 	b, r = forked(Config{MajorityWins: true})
-	if b.wait(r, leftBehindTicks+2, beat); !errors.Is(r.Status().Stopped, ErrLeftBehind) {
+	b.wait(r, leftBehindTicks+2, beat)
+	if !errors.Is(r.Status().Stopped, ErrLeftBehind) {
 		t.Errorf("the follower does not yield to the majority: %+v", r.Status())
 	}
 }
@@ -150,7 +153,8 @@ func TestRolledBackMemberVotesForTheMostRecentLogOnly(t *testing.T) {
 		t.Fatal("it does not vote for the most recent log, or counts as recovered before it has that log")
 	}
 	b.deliver(r, entries(3, 1, 5, GenesisIndex, GenesisTerm, GenesisIndex+1, "a"))
-	if b.wait(r, 1, nil); r.DiskRestored() {
+	b.wait(r, 1, nil)
+	if r.DiskRestored() {
 		t.Error("it has not recovered")
 	}
 }
@@ -158,10 +162,12 @@ func TestRolledBackMemberVotesForTheMostRecentLogOnly(t *testing.T) {
 func TestRolledBackMemberIsLeftBehindByLeaderWithQuorum(t *testing.T) {
 	b, r := guarded(t, Config{DiskRestored: true}, 1, 2, 3)
 	next := func() *pb.Message { return entries(2, 1, 4, GenesisIndex, GenesisTerm, GenesisIndex, "a") }
-	if b.wait(r, 2*electionTicks, next); r.Status().Stopped != nil {
+	b.wait(r, 2*electionTicks, next)
+	if r.Status().Stopped != nil {
 		t.Fatal("it gives up while the leader may still lose its quorum")
 	}
-	if b.wait(r, electionTicks, next); !errors.Is(r.Status().Stopped, ErrLeftBehind) {
+	b.wait(r, electionTicks, next)
+	if !errors.Is(r.Status().Stopped, ErrLeftBehind) {
 		t.Errorf("stopped with %v", r.Status().Stopped)
 	}
 	if answers := b.sentOf(pb.MsgAppResp, pb.MsgHeartbeatResp); len(answers) > 0 {
@@ -174,11 +180,13 @@ func TestSoleVoterWaitsForConfirmation(t *testing.T) {
 		confirmed := false
 		b, r := guarded(t, Config{DiskRestored: diskRestored, Confirm: func([]uint64) bool { return confirmed }}, 1)
 		b.deliver(r, positioned(pb.MsgPreVote, 2, 2, 0, 0)) // A candidate with a shorter log makes a member campaign.
-		if b.wait(r, 3*electionTicks, nil); r.Status().Leader != 0 {
+		b.wait(r, 3*electionTicks, nil)
+		if r.Status().Leader != 0 {
 			t.Fatal("it leads without confirmation")
 		}
 		confirmed = true
-		if b.wait(r, 2, nil); !r.Status().Leading || r.DiskRestored() {
+		b.wait(r, 2, nil)
+		if !r.Status().Leading || r.DiskRestored() {
 			t.Errorf("after the confirmation: %+v, disk restored: %t", r.Status(), r.DiskRestored())
 		}
 	}

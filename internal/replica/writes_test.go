@@ -26,7 +26,8 @@ func (g *trio) pass(from *bench) bool {
 		return false
 	}
 	m := from.sent[0].Message
-	if from.sent = from.sent[1:]; !g.dead[m.GetTo()-1] {
+	from.sent = from.sent[1:]
+	if !g.dead[m.GetTo()-1] {
 		g.nodes[m.GetTo()-1].shard.Receive(g.reps[m.GetTo()-1], m)
 	}
 	return true
@@ -41,15 +42,18 @@ func TestFinishedWriteWakesNobody(t *testing.T) {
 	first := leader.propose(g.leader, "a")
 	leader.woken()
 	second := leader.propose(g.leader, "b")
-	if leader.sync(); leader.woken() {
+	leader.sync()
+	if leader.woken() {
 		t.Error("the leader was woken before anybody had acknowledged")
 	}
 	for g.pass(leader) {
 	}
-	if follower.woken(); len(follower.sent) > 0 {
+	follower.woken()
+	if len(follower.sent) > 0 {
 		t.Fatal("acknowledged before the sync")
 	}
-	if follower.sync(); follower.woken() {
+	follower.sync()
+	if follower.woken() {
 		t.Error("the follower was woken by its write")
 	}
 	g.pass(follower)
@@ -66,11 +70,13 @@ func TestClosedReplicaAcknowledgesNothing(t *testing.T) {
 	leader.propose(g.leader, "a")
 	for leader.woken(); g.pass(leader); {
 	}
-	if follower.woken(); g.quick.appends == 0 {
+	follower.woken()
+	if g.quick.appends == 0 {
 		t.Fatal("no write is under way")
 	}
 	follower.shard.Close(g.quick)
-	if follower.sync(); len(follower.sent) > 0 {
+	follower.sync()
+	if len(follower.sent) > 0 {
 		t.Errorf("it sent %v", follower.sent[0].Message)
 	}
 }
@@ -155,7 +161,8 @@ func TestWriteInline(t *testing.T) {
 			for _, r := range all {
 				last = b.propose(r, string(make([]byte, c.size)))
 			}
-			if b.shard.Turn(false); b.shard.writes.queued != c.inline || last.called > 0 {
+			b.shard.Turn(false)
+			if b.shard.writes.queued != c.inline || last.called > 0 {
 				t.Fatalf("queued is %t, and the write was answered %d times", b.shard.writes.queued, last.called)
 			}
 			b.shard.writeQueued()

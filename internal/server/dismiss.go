@@ -24,7 +24,8 @@ func (c *conn) Dismiss(why broker.Dismissal) {
 // LimitPingInterval implements broker.Dismissible.
 func (c *conn) LimitPingInterval(limit time.Duration) {
 	before := c.pingInterval()
-	if c.pingLimit.Store(int64(limit)); c.pingInterval() < before {
+	c.pingLimit.Store(int64(limit))
+	if c.pingInterval() < before {
 		c.timers.startPings(limit, c.pingDue)
 	}
 }

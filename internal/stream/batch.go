@@ -118,7 +118,8 @@ func (a *apply) checkBatchMember(kind Kind, p *publish, r *Result) error {
 	if p.bare {
 		p.header = withoutConditions(p.header) // p.parsed still has the conditions.
 	}
-	if r.Err = a.checkMessage(p); r.Err != nil {
+	r.Err = a.checkMessage(p)
+	if r.Err != nil {
 		return nil
 	}
 	id := string(p.parsed.MsgID)
@@ -149,16 +150,19 @@ func (a *apply) checkBatchMember(kind Kind, p *publish, r *Result) error {
 		}
 		p.parsed.ExpectedSubjectSeq, p.parsed.ExpectedSubject = nil, nil
 	}
-	if r.Err = a.checkExpectations(p); r.Err != nil {
+	r.Err = a.checkExpectations(p)
+	if r.Err != nil {
 		return nil
 	}
-	if r.Err = a.checkEnds(p); r.Err != nil {
+	r.Err = a.checkEnds(p)
+	if r.Err != nil {
 		return nil
 	}
 	if a.set.Config.AllowMsgCounter {
 		trial, counted := *p, new(Result) // Earlier members do not affect whether the increment is valid.
 		err := trial.count(a.tx, counted)
-		if r.Err = counted.Err; err != nil || r.Err != nil {
+		r.Err = counted.Err
+		if err != nil || r.Err != nil {
 			return err
 		}
 	}

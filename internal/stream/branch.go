@@ -95,7 +95,8 @@ func (a *apply) branch(b *Branch) error {
 		}
 	}
 	next := *old
-	if next.History, next.Term = &h, a.term; h.Cause == api.CausePromote {
+	next.History, next.Term = &h, a.term
+	if h.Cause == api.CausePromote {
 		next.Unleased = api.SeqSpan{1, h.Branch}
 	}
 	a.setLineage(next)

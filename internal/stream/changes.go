@@ -103,7 +103,8 @@ func endsLease(block []byte) bool {
 // the key's earlier changes visible to watchers.
 func (a *apply) compacting(marker uint64) (end func()) {
 	set := func(seq uint64) {
-		if a.s.observers.changes.newest = seq; a.retainer != nil {
+		a.s.observers.changes.newest = seq
+		if a.retainer != nil {
 			a.retainer.compact = seq != 0
 		}
 	}
@@ -186,7 +187,8 @@ func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 func (rec *recorder) discard() {
 	clear(rec.staged)
 	rec.removals = nil
-	if rec.staged, rec.missed = rec.staged[:0], false; cap(rec.staged) > stagedKept {
+	rec.staged, rec.missed = rec.staged[:0], false
+	if cap(rec.staged) > stagedKept {
 		rec.staged = nil
 	}
 }

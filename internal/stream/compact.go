@@ -135,7 +135,8 @@ func (a *apply) applyCompact(body []byte, r *Result) error {
 	defer a.logRemovals()()
 	bytes := a.tx.State().Bytes
 	for marker := uint64(0); len(d.B) > 0; {
-		if marker += d.Uvarint(); d.Bad {
+		marker += d.Uvarint()
+		if d.Bad {
 			return errCommand
 		}
 		subj, seqs, err := a.compactable(marker, mode, age)
@@ -149,7 +150,8 @@ func (a *apply) applyCompact(body []byte, r *Result) error {
 			}
 			end := a.compacting(marker)
 			err := a.remove(seq, subj)
-			if end(); err != nil {
+			end()
+			if err != nil {
 				return err
 			}
 			r.Purged++

@@ -26,10 +26,12 @@ func compactConfig(history int64, after string) api.StreamConfig {
 func (w *retainWorld) compact(mode CompactMode, meanwhile func()) (commands int) {
 	for pass := (Compaction{mode, api.RevisionRange{From: 1, To: w.engine.State().LastSeq}}); !pass.Done(); {
 		command, err := pass.Next(w.s, int64(w.twin.now))
-		if must(w.t, err); command == nil {
+		must(w.t, err)
+		if command == nil {
 			continue
 		}
-		if commands++; meanwhile != nil {
+		commands++
+		if meanwhile != nil {
 			meanwhile()
 		}
 		pass.Applied(w.twin.apply(command)[0])
@@ -104,7 +106,8 @@ func TestCompactionInBatches(t *testing.T) {
 			w.put(fmt.Sprint("k.", i), block, "")
 		}
 	}
-	if w.restart(); w.s.KeyCounts() != nil {
+	w.restart()
+	if w.s.KeyCounts() != nil {
 		t.Error("keys are reported before they were counted")
 	}
 	w.wait(time.Minute)
@@ -178,7 +181,8 @@ func TestLatePurgeOfACompactingClient(t *testing.T) {
 			w := newRetainWorld(t, "memory", compactConfig(history, c.setting))
 			w.put("k.a", "", "old")
 			w.put("k.a", delHeader, "")
-			if w.wait(time.Hour); c.gone {
+			w.wait(time.Hour)
+			if c.gone {
 				w.compact(CompactOnRequest, nil)
 			} else {
 				w.put("k.a", "", "new")

@@ -138,7 +138,8 @@ func (c *tally) since(p *publish) (*big.Int, bool) {
 // count turns a publish that increments a counter into a message that holds the counter's new total.
 func (p *publish) count(tx storage.Reader, r *Result) error {
 	c, refused, err := readTally(tx, p.name)
-	if r.Err = refused; err != nil || refused != nil {
+	r.Err = refused
+	if err != nil || refused != nil {
 		return err
 	}
 	r.Err = c.increment(p, r)

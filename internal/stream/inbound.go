@@ -29,7 +29,8 @@ type ScheduleHeader struct {
 // ParseHeader parses a header block as a client sent it. The result may alias the block.
 func ParseHeader(block []byte) (h Header) {
 	h.Block = header.Canonical(block)
-	if h.Parse(h.Block); h.Schedules {
+	h.Parse(h.Block)
+	if h.Schedules {
 		get := func(name string) string { return string(header.Get(h.Block, name)) }
 		h.Schedule = &ScheduleHeader{
 			Pattern: string(h.Parsed.Schedule), Target: get(header.ScheduleTarget), Source: get(header.ScheduleSource),

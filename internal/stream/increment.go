@@ -32,7 +32,8 @@ func (a *apply) increment(parts publishParts, r *Result) error {
 		r.Err = api.ErrUnavailable
 		return nil
 	}
-	if r.Err = a.set.Config.CheckIncrement(); r.Err != nil {
+	r.Err = a.set.Config.CheckIncrement()
+	if r.Err != nil {
 		return nil
 	}
 	name, amount := string(parts.subject), int64(binary.BigEndian.Uint64(parts.data))
@@ -41,7 +42,8 @@ func (a *apply) increment(parts publishParts, r *Result) error {
 		return err
 	}
 	p := &publish{publishParts: parts}
-	if p.data, r.Err = a.sum(name, &prior, amount); r.Err != nil {
+	p.data, r.Err = a.sum(name, &prior, amount)
+	if r.Err != nil {
 		return nil
 	}
 	a.keepLifetime(p, name, &prior)

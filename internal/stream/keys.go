@@ -78,7 +78,8 @@ func (a *apply) applyDeleteKeys(body []byte, r *Result) error {
 // deleteKey stores a marker on a subject if its newest message is a live value with a sequence of at most r.Seq.
 func (a *apply) deleteKey(name string, block []byte, r *Result) (*api.Error, error) {
 	p := &publish{publishParts: publishParts{header: block}, name: name, parsed: new(header.Parsed)}
-	if p.prior, _ = a.tx.Subject(name); p.prior.Msgs == 0 || p.prior.Last > r.Seq {
+	p.prior, _ = a.tx.Subject(name)
+	if p.prior.Msgs == 0 || p.prior.Last > r.Seq {
 		return nil, nil
 	}
 	m, err := a.tx.Load(p.prior.Last)

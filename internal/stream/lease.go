@@ -92,7 +92,8 @@ func (a *apply) leaseCommand(kind Kind, body []byte, r *Result) error {
 			}
 		default:
 			l := e.Lease
-			if l.Extensions, l.Until = 0, 0; kind == KindSessionBind {
+			l.Extensions, l.Until = 0, 0
+			if kind == KindSessionBind {
 				l.Conn, l.Since = conn, int64(since)
 			}
 			t.save(a.tx, l)
@@ -128,7 +129,8 @@ func (a *apply) takeOverLeases() {
 		if l.Extensions > LeaseExtensionsMax {
 			continue
 		}
-		if l.Extensions++; l.Extensions <= LeaseExtensionsMax {
+		l.Extensions++
+		if l.Extensions <= LeaseExtensionsMax {
 			l.Until = a.now() + int64(l.Lifetime(&a.set.Config))
 		}
 		t.save(a.tx, l)
@@ -244,7 +246,8 @@ func (a *apply) attachKey(p *publish) {
 	}
 	e := t.byID[l.ID]
 	if e == nil {
-		if l.Since = a.stamp; p.seq != 0 {
+		l.Since = a.stamp
+		if p.seq != 0 {
 			l.Since = p.time
 		}
 		e = t.save(a.tx, l)
@@ -266,7 +269,8 @@ func (a *apply) keyRemoved(subj string) {
 // have recreated a lease that had already ended.
 func (a *apply) releaseKey(subj string, e *leaseEntry) {
 	t := a.leaseTable()
-	if t.detach(a.tx, subj, e); e.Keys == 0 && (e.Session() || a.set.Config.Restoring()) {
+	t.detach(a.tx, subj, e)
+	if e.Keys == 0 && (e.Session() || a.set.Config.Restoring()) {
 		t.drop(a.tx, e.ID)
 	}
 }

@@ -108,7 +108,8 @@ func (a *apply) reportLock(r *Result, status api.LockStatus) {
 var errTooManyWaiters = api.ErrLockLimit.With(fmt.Sprintf("a lock has at most %d waiters", api.LockWaitersMax))
 
 func (a *apply) acquire(q Acquire, r *Result) error {
-	if r.Err = a.beginLeaseCommand(); r.Err != nil {
+	r.Err = a.beginLeaseCommand()
+	if r.Err != nil {
 		return nil
 	}
 	t := &a.s.locks
@@ -196,7 +197,8 @@ func (a *apply) holderValue(q *Acquire, r *Result) (*publish, error) {
 	p := &publish{parsed: new(header.Parsed), published: true}
 	p.subject, p.header, p.data = []byte(q.Subject), a.closeHeader(block, q.Writer), []byte(q.Value)
 	a.prepare(p)
-	if r.Err = a.checkMessage(p); r.Err != nil {
+	r.Err = a.checkMessage(p)
+	if r.Err != nil {
 		return nil, nil
 	}
 	p.prior, _ = a.tx.Subject(p.name)
@@ -206,7 +208,8 @@ func (a *apply) holderValue(q *Acquire, r *Result) (*publish, error) {
 // closeHeader ends the header block of a message that the state machine writes. In an audited bucket it adds the writer,
 // which is the server if writer is empty.
 func (a *apply) closeHeader(lines []byte, writer string) []byte {
-	if lines = append(lines, "\r\n"...); a.set.audits() {
+	lines = append(lines, "\r\n"...)
+	if a.set.audits() {
 		return WithWriter(lines, cmp.Or(writer, api.Writer{Via: api.ViaServer}.Encode()))
 	}
 	return lines

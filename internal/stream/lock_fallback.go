@@ -102,7 +102,8 @@ func (a *apply) fallbackHolder(l *lock, r *Result) (o obstacle, err error) {
 		o.reason = api.LockReasonHeld
 	case ttl == 0:
 	case expired, a.elapsed(l, cause):
-		if ttl = 0; claimed {
+		ttl = 0
+		if claimed {
 			l.Replaceable = value.Seq
 		}
 		if guard.Seq != 0 && g.TTL > 0 {

@@ -126,7 +126,8 @@ func (a *apply) block(l *lock, o obstacle) {
 	}
 	leases := a.leaseTable()
 	leases.drop(a.tx, l.Timer)
-	if l.Timer, l.Cause = "", ""; o.cause == "" || l.first() == nil {
+	l.Timer, l.Cause = "", ""
+	if o.cause == "" || l.first() == nil {
 		return
 	}
 	// The id must differ from that of every earlier timer, whose deadline the leader may still have.

@@ -108,7 +108,8 @@ func (s *Stream) NeedsLockSweep(now int64) bool {
 func EncodeLockSweep() []byte { return []byte{byte(KindLockSweep)} }
 
 func (a *apply) applyLockSweep(_ []byte, r *Result) error {
-	if r.Err = a.beginLeaseCommand(); r.Err != nil {
+	r.Err = a.beginLeaseCommand()
+	if r.Err != nil {
 		return nil
 	}
 	ids := &a.s.locks.final

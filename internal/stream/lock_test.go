@@ -62,7 +62,8 @@ func (w lockWorld) status(id string) api.LockStatus {
 // expect checks a contender after a restart, so that every step also shows that the state is stored.
 func (w lockWorld) expect(id, state, reason string) {
 	w.t.Helper()
-	if w.restart(); w.status(id).State != state || w.status(id).Reason != reason {
+	w.restart()
+	if w.status(id).State != state || w.status(id).Reason != reason {
 		w.t.Fatalf("%s is %+v, want %s %s", id, w.status(id), state, reason)
 	}
 }
@@ -114,7 +115,8 @@ func TestLockAgainstModel(t *testing.T) {
 		w := newLockWorld(t, func(c *api.StreamConfig) {
 			c.MaxMsgsPerSubject, c.SubjectDeleteMarkerTTL = int64(1+seed%2*4), time.Duration(seed/2%2)*time.Second
 		})
-		if w.safe = seed%8 < 4; w.safe {
+		w.safe = seed%8 < 4
+		if w.safe {
 			w.displace()
 		}
 		var queue []string
@@ -132,7 +134,8 @@ func TestLockAgainstModel(t *testing.T) {
 			before, changed := w.s.Locks().Status(lockKey, id)
 			switch n := rnd.IntN(10); {
 			case n < 4:
-				if w.propose(Acquire{ID: id, Try: n == 0}); !slices.Contains(queue, id) && (n > 0 || len(queue) == 0 && data == 0) {
+				w.propose(Acquire{ID: id, Try: n == 0})
+				if !slices.Contains(queue, id) && (n > 0 || len(queue) == 0 && data == 0) {
 					queue = append(queue, id)
 				}
 			case n < 6:
@@ -306,7 +309,8 @@ func TestLockWaitsAfterANewEpoch(t *testing.T) {
 		{"", Acquire{Delay: 2 * time.Second}, 2 * time.Second},
 	} {
 		w := newLockWorld(t)
-		if w.now = 1; c.cause != "" {
+		w.now = 1
+		if c.cause != "" {
 			w.apply((&Branch{History: api.History{ID: "new", Cause: c.cause}}).Encode())
 		}
 		w.now += 4 * time.Second

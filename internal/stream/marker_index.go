@@ -55,7 +55,8 @@ func (x *markerIndex) set(seq uint64, member bool) {
 	default:
 		x.count--
 	}
-	if word ^= bit; word == 0 {
+	word ^= bit
+	if word == 0 {
 		x.words.Delete(seq / 64)
 	} else {
 		x.words.Set(seq/64, word)
@@ -117,7 +118,8 @@ func (x *markerIndex) commit() {
 			x.set(c.seq, c.member)
 		}
 	}
-	if x.staged, x.newest = x.staged[:0], (Event{}); cap(x.staged) > stagedKept {
+	x.staged, x.newest = x.staged[:0], (Event{})
+	if cap(x.staged) > stagedKept {
 		x.staged = nil
 	}
 }
@@ -178,7 +180,8 @@ func (s *Stream) readMarkers(r api.RevisionRange) (markers []Event, next uint64,
 			next = m.Seq
 			return false
 		}
-		if messages, bytes = messages+1, bytes+len(m.Header)+len(m.Data); header.IsMarker(m.Header) {
+		messages, bytes = messages+1, bytes+len(m.Header)+len(m.Data)
+		if header.IsMarker(m.Header) {
 			markers = append(markers, Event{Seq: m.Seq, Subject: m.Subject})
 		}
 		return true

@@ -28,7 +28,8 @@ type meter struct {
 }
 
 func (m *meter) visit(n uint64) bool {
-	if m.visits += n; m.visits > LockedVisitsMax {
+	m.visits += n
+	if m.visits > LockedVisitsMax {
 		invariant.Assert(false, "stream: a reader visited %d records under the stream's lock; use a frozen view", m.visits)
 	}
 	return true
@@ -36,7 +37,8 @@ func (m *meter) visit(n uint64) bool {
 
 // search charges a search of the sequences in [from, to].
 func (m *meter) search(filters []string, from, to uint64) {
-	if m.visit(1); from <= to && slices.ContainsFunc(filters, subject.HasWildcard) {
+	m.visit(1)
+	if from <= to && slices.ContainsFunc(filters, subject.HasWildcard) {
 		m.visit(min(to-from, m.State().Msgs))
 	}
 }

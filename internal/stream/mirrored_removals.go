@@ -89,13 +89,16 @@ func (a *apply) mirrorRemoval(subj string, seq uint64, single, purged bool) erro
 // retained values up to revision seq.
 func (a *apply) erasing(subj string, seq uint64, single bool) (end func()) {
 	t := a.retainer
-	if a.cause = byPurge; t != nil {
+	a.cause = byPurge
+	if t != nil {
 		t.erasing = subj
 	}
 	a.s.observers.changes.erase(subj)
 	return func() {
-		if a.cause = byOther; t != nil {
-			if t.erasing = ""; !single {
+		a.cause = byOther
+		if t != nil {
+			t.erasing = ""
+			if !single {
 				t.archive.Erase(subj, seq)
 			}
 		}

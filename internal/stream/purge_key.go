@@ -23,7 +23,8 @@ func EncodeKeyPurge(p *Purge, command []byte) []byte {
 
 func decodeKeyPurge(body []byte) (p Purge, command []byte) {
 	d := fields.Reader{B: body}
-	if p = (Purge{Seq: d.Uvarint(), Keep: d.Uvarint(), Filter: string(d.Bytes())}); d.Bad {
+	p = Purge{Seq: d.Uvarint(), Keep: d.Uvarint(), Filter: string(d.Bytes())}
+	if d.Bad {
 		return p, nil
 	}
 	return p, d.B

@@ -114,13 +114,15 @@ func (b *rangeBatch) add(subject string, seq uint64, plainTime int64) (full bool
 
 // deliver calls fn for the messages of the batch. It returns false after an error or if fn does.
 func (b *rangeBatch) deliver(fn func(*storage.Message) bool) bool {
-	if b.err = b.readAhead(); b.err != nil {
+	b.err = b.readAhead()
+	if b.err != nil {
 		return false
 	}
 	for i := range b.msgs {
 		m := &b.msgs[i]
 		if m.Subject == "" {
-			if *m, b.err = b.r.Load(m.Seq); b.err != nil {
+			*m, b.err = b.r.Load(m.Seq)
+			if b.err != nil {
 				return false
 			}
 		}

@@ -20,7 +20,8 @@ type batching struct {
 }
 
 func (b *batching) Load(seq uint64) (storage.Message, error) {
-	if b.single++; seq == b.lost {
+	b.single++
+	if seq == b.lost {
 		return storage.Message{}, storage.ErrNotFound
 	}
 	return b.Frozen.Load(seq)
@@ -32,7 +33,8 @@ func (b *batching) LoadBatch(seqs []uint64, fn func(*storage.Message) bool) erro
 	}
 	for _, seq := range seqs {
 		m, err := b.Frozen.Load(seq)
-		if b.loaded++; err != nil || seq != b.lost && !fn(&m) {
+		b.loaded++
+		if err != nil || seq != b.lost && !fn(&m) {
 			return err
 		}
 	}

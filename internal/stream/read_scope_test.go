@@ -36,9 +36,12 @@ func TestReadScopeCoversAllChanges(t *testing.T) {
 			before := newestByKey(t, w.s)
 			w.apply(command)
 			for i, seq := range newestByKey(t, w.s) {
-				if key := fmt.Sprint("a.", i); all || slices.Contains(named, key) {
+				key := fmt.Sprint("a.", i)
+				if all || slices.Contains(named, key) {
 					continue
-				} else if spared++; seq != before[i] {
+				}
+				spared++
+				if seq != before[i] {
 					t.Fatalf("seed %d, step %d: %q changed %s from %d to %d, but affects only %v", seed, step, command, key, before[i], seq, named)
 				}
 			}

@@ -74,7 +74,8 @@ func (a *apply) configureRetention() {
 
 // Append stores a message. All removals from now until the call to stored are attributed to this message.
 func (t *retainer) Append(m storage.Message) error {
-	if t.storing = m.Subject; isExplicitPurge(m.Header) {
+	t.storing = m.Subject
+	if isExplicitPurge(m.Header) {
 		t.erasing = m.Subject
 		if bytes.EqualFold(header.Get(m.Header, header.Rollup), []byte("all")) {
 			t.erasing = ">"
@@ -129,7 +130,8 @@ func (t *retainer) purge(p Purge, r *Result) (end func()) {
 	if t == nil {
 		return func() {}
 	}
-	if t.erasing = p.Filter; p.Filter == "" {
+	t.erasing = p.Filter
+	if p.Filter == "" {
 		t.erasing = ">"
 	}
 	if st, ok := t.Subject(t.erasing); ok && !subject.HasWildcard(t.erasing) {
@@ -256,7 +258,8 @@ func retentionDeadline(deadline int64, w *changelog.Window, set *settings) int64
 	if w.Recording && w.Bytes <= set.retainBytes {
 		at += int64(set.retainFor)
 	}
-	if at += retainSlack; deadline == 0 || at < deadline {
+	at += retainSlack
+	if deadline == 0 || at < deadline {
 		return at
 	}
 	return deadline

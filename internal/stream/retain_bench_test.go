@@ -64,7 +64,8 @@ func benchmarkRetainedPut(b *testing.B, kind string, keys int, window string) {
 			w.twin.index++
 			stamp := int64(w.twin.now) + int64(w.twin.index)*int64(time.Millisecond)
 			_, err := w.s.Apply(replica.Entry{Index: w.twin.index, Term: 1}, stamp, commands)
-			if must(b, err); w.twin.index%maintainEvery != 0 {
+			must(b, err)
+			if w.twin.index%maintainEvery != 0 {
 				continue
 			}
 			if w.engine.Dirty() >= checkpointBytes {

@@ -310,7 +310,8 @@ func TestRetainedHistoryMatchesModel(t *testing.T) {
 			w := openRetainWorld(t, retainEngines[seed%3], config, seed%5 != 0)
 			refused := 0
 			for i := 1; i <= 150; i++ {
-				if w.step(rng); i%50 == 0 {
+				w.step(rng)
+				if i%50 == 0 {
 					refused += w.check()
 				}
 			}
@@ -392,7 +393,8 @@ func TestArchiveHasEveryChange(t *testing.T) {
 		var want []uint64
 		for i := range uint64(30) {
 			key := retainKeys[i%4]
-			if w.put(key, []string{"", "", delHeader}[i%3], ""); key == "k.b" {
+			w.put(key, []string{"", "", delHeader}[i%3], "")
+			if key == "k.b" {
 				want = append(want, i+1)
 			}
 			if i%3 == 2 {
@@ -511,7 +513,8 @@ func TestPurgeOfLongHistory(t *testing.T) {
 		}
 		w.twin.now += 2 * time.Hour
 		apply(EncodeExpire())
-		if apply(EncodeExpire()); w.s.StoredBytes() != w.engine.State().Bytes {
+		apply(EncodeExpire())
+		if w.s.StoredBytes() != w.engine.State().Bytes {
 			t.Errorf("%d bytes are counted after the window", w.s.StoredBytes()-w.engine.State().Bytes)
 		}
 	}

@@ -326,13 +326,15 @@ func (a *apply) applyScheduled(c *Scheduled, r *Result) error {
 	}}
 	a.prepare(p)
 	if c.BytesMax > 0 && storage.RecordSize(len(p.name), len(p.header), len(p.data)) > uint64(c.BytesMax) {
-		if after = c.Schedule; c.Next != 0 {
+		after = c.Schedule
+		if c.Next != 0 {
 			a.setSchedule(after)
 		}
 		return nil
 	}
 	p.prior, _ = a.tx.Subject(p.name)
-	if r.Err = a.checkMessage(p); r.Err == nil {
+	r.Err = a.checkMessage(p)
+	if r.Err == nil {
 		if err := a.checkRoom(p, r); err != nil {
 			return err
 		}

@@ -144,7 +144,8 @@ func TestWaitingPurgesMatchImmediateOnes(t *testing.T) {
 			for _, w := range worlds {
 				w.apply(command)
 			}
-			if restarted.open(); i%80 != 79 {
+			restarted.open()
+			if i%80 != 79 {
 				continue
 			}
 			steady.AuxRange("retain/e/", func(string, []byte) bool { parked = true; return false })

@@ -182,7 +182,8 @@ func (s *Stream) KeepBound(filter string, keep uint64) (seq uint64, err error) {
 // nil if there are none, or if they are not Skippable.
 func (s *Stream) freezeSkipping() (held storage.Frozen, skip func(seq uint64) (bool, error)) {
 	expired := s.ExpiryBacklog()
-	if held = s.Freeze(); expired == nil || !Skippable(s.Config(), false) {
+	held = s.Freeze()
+	if expired == nil || !Skippable(s.Config(), false) {
 		return held, nil
 	}
 	return held, func(seq uint64) (bool, error) {

@@ -75,7 +75,8 @@ func (w *largeWorld) open() {
 func (w *largeWorld) apply(commands ...[]byte) *Result {
 	w.t.Helper()
 	results, err := w.s.Apply(replica.Entry{Index: w.Applied().Index + 1, Term: 1}, int64(w.now), commands)
-	if must(w.t, err); w.meter.visits >= largeKeys {
+	must(w.t, err)
+	if w.meter.visits >= largeKeys {
 		w.t.Fatalf("one log entry visited %d records", w.meter.visits)
 	}
 	return results[0].(*Result)
@@ -89,7 +90,8 @@ func (w *largeWorld) configure() {
 func TestLowerHistoryTakesSteps(t *testing.T) {
 	w := newLargeWorld(t, 3, "")
 	w.config.Description = "an update that leaves the history alone"
-	if w.configure(); w.meter.visits > 0 {
+	w.configure()
+	if w.meter.visits > 0 {
 		t.Errorf("an unrelated update visited %d records", w.meter.visits)
 	}
 	w.config.MaxMsgsPerSubject = 1
@@ -115,11 +117,13 @@ func TestShorterWindowTakesSteps(t *testing.T) {
 	w.now += time.Minute
 	w.config.Metadata[api.MetadataRetainBytes] = "1000"
 	w.configure()
-	if w.apply(put); size() != each*(4000-stepRemovals-writeStepRemovals) {
+	w.apply(put)
+	if size() != each*(4000-stepRemovals-writeStepRemovals) {
 		t.Errorf("%d records are left after an update and a put", size()/each)
 	}
 	before := size()
-	if w.apply(AppendPublish(nil, "k.0", nil, make([]byte, 1000*each)), put); size() > before {
+	w.apply(AppendPublish(nil, "k.0", nil, make([]byte, 1000*each)), put)
+	if size() > before {
 		t.Errorf("a large value grew the window from %d to %d bytes", before, size())
 	}
 	for w.now += time.Minute; w.s.WindowDue(int64(w.now)); {
@@ -175,7 +179,8 @@ func TestRangeSkipsExpiryBacklog(t *testing.T) {
 			keys = append(keys, m.Subject)
 			return true
 		})
-		if must(t, err); !slices.Equal(keys, []string{"k.fresh"}) || more != (w.s.ExpiryBacklog() != nil) {
+		must(t, err)
+		if !slices.Equal(keys, []string{"k.fresh"}) || more != (w.s.ExpiryBacklog() != nil) {
 			t.Fatalf("%d keys are listed in %v", len(keys), w.s)
 		}
 	}
@@ -193,11 +198,13 @@ func TestLongViewViolatesInvariant(t *testing.T) {
 
 func TestOlderStrictBucketStartsTracking(t *testing.T) {
 	w := newWorld(t)
-	if w.configure(`{"name":"KV_B","metadata":{"cleat.resume":"strict"}}`); !w.s.NeedsTracking() {
+	w.configure(`{"name":"KV_B","metadata":{"cleat.resume":"strict"}}`)
+	if !w.s.NeedsTracking() {
 		t.Fatal("a configuration of an older format started the tracking")
 	}
 	w.apply(AppendPublish(nil, "a.1", nil, nil), []byte{byte(KindTrackVanished)})
-	if w.restart(); w.s.NeedsTracking() || w.s.vanished.Load().Highest(nil) != 1 {
+	w.restart()
+	if w.s.NeedsTracking() || w.s.vanished.Load().Highest(nil) != 1 {
 		t.Errorf("vanished: %v", w.s.vanished.Load())
 	}
 }
@@ -217,7 +224,8 @@ func TestBacklogHidesNoKeyAfterClockCorrection(t *testing.T) {
 		listed = true
 		return true
 	})
-	if must(t, err); !listed {
+	must(t, err)
+	if !listed {
 		t.Error("a key that has not expired is missing")
 	}
 }
@@ -231,7 +239,8 @@ func TestTotalLimitIgnoresUntrimmedHistory(t *testing.T) {
 	w.config.Discard, w.config.MaxMsgs = api.DiscardOld, 10
 	w.configure()
 	w.apply(AppendPublish(nil, "k.busy", nil, nil))
-	if w.drain(); w.State().Subjects != 2 || w.State().Msgs != 2 {
+	w.drain()
+	if w.State().Subjects != 2 || w.State().Msgs != 2 {
 		t.Errorf("want one revision of both keys, got %+v", w.State())
 	}
 }
@@ -251,18 +260,21 @@ func (w *largeWorld) checkKeys(want ...string) {
 		keys = append(keys, m.Subject)
 		return true
 	})
-	if must(w.t, err); !slices.Equal(keys, want) {
+	must(w.t, err)
+	if !slices.Equal(keys, want) {
 		w.t.Errorf("a range has %d keys, want %v", len(keys), want)
 	}
 	for i, key := range want {
 		state, total, err := w.s.Describe(Details{SubjectsFilter: "k.*", Offset: i, Limit: 1})
-		if must(w.t, err); total != len(want) || len(state.Subjects) != 1 || state.Subjects[key] != 1 {
+		must(w.t, err)
+		if total != len(want) || len(state.Subjects) != 1 || state.Subjects[key] != 1 {
 			w.t.Errorf("page %d of %d is %v, want one revision of %s", i, total, state.Subjects, key)
 		}
 	}
 	held, seqs, _, err := w.s.MultiLast([]string{"k.*"}, 0, len(want))
 	must(w.t, err)
-	if held.Release(); len(seqs) != len(want) {
+	held.Release()
+	if len(seqs) != len(want) {
 		w.t.Errorf("a multi-key get found %v, want %v", seqs, want)
 	}
 }
@@ -279,7 +291,8 @@ func TestLongerTTLRevivesNoKey(t *testing.T) {
 			w.configure()
 			w.checkKeys("k.kept", "k.young")
 		}
-		if w.open(); w.s.OriginState().KeptFrom != 0 {
+		w.open()
+		if w.s.OriginState().KeptFrom != 0 {
 			t.Error("mirrors are told that no key is omitted")
 		}
 		w.now += 2 * time.Minute // beyond the former TTL of k.young
@@ -296,7 +309,8 @@ func TestLongerTTLOfOlderFormatKeepsKeys(t *testing.T) {
 	w.configure(`{"max_age":1000000000}`)
 	w.apply(AppendPublish(nil, "a.1", nil, nil))
 	w.now += time.Minute
-	if w.configure(`{}`); w.apply(EncodeExpire())[0].Purged != 0 {
+	w.configure(`{}`)
+	if w.apply(EncodeExpire())[0].Purged != 0 {
 		t.Error("a released log replays differently")
 	}
 }
@@ -326,11 +340,13 @@ func TestLowerTotalsTakeSteps(t *testing.T) {
 
 func TestUpgradedBucketTakesSteps(t *testing.T) {
 	w := newLargeWorld(t, 1, "")
-	if w.apply(EncodeConfigure(&Configure{Config: w.config, Revision: 2})); !w.s.NeedsTracking() {
+	w.apply(EncodeConfigure(&Configure{Config: w.config, Revision: 2}))
+	if !w.s.NeedsTracking() {
 		t.Fatal("a large bucket stays in the older format")
 	}
 	w.apply([]byte{byte(KindTrackVanished)})
-	if w.open(); w.s.NeedsTracking() {
+	w.open()
+	if w.s.NeedsTracking() {
 		t.Error("the command is still needed")
 	}
 	w.apply(EncodePurge(&Purge{Filter: "k.*", Seq: 11, Most: 250}))

@@ -46,7 +46,8 @@ const (
 )
 
 func (q *Queue) init(r *Registry, limit int) {
-	if q.registry, q.limit, q.wake.L = r, limit, &q.mu; r.closed {
+	q.registry, q.limit, q.wake.L = r, limit, &q.mu
+	if r.closed {
 		q.state = closed
 	}
 }
@@ -100,7 +101,8 @@ func (q *Queue) allowed() int { return q.limit + min(q.paused, jobsPausedMax) }
 // returns false if the server is shutting down.
 func (q *Queue) Pause(d time.Duration) bool {
 	q.mu.Lock()
-	if q.paused++; q.head < len(q.queue) {
+	q.paused++
+	if q.head < len(q.queue) {
 		q.callWorker()
 	}
 	q.mu.Unlock()
@@ -149,7 +151,8 @@ func (q *Queue) next(wait bool) (j job, retire bool) {
 		case q.state == closed:
 			return job{}, true
 		case q.workers > q.allowed(): // A pause has ended.
-			if q.workers--; q.head < len(q.queue) {
+			q.workers--
+			if q.head < len(q.queue) {
 				q.callWorker()
 			}
 			return job{}, true
@@ -169,7 +172,8 @@ func (q *Queue) next(wait bool) (j job, retire bool) {
 func (q *Queue) pop() job {
 	first := q.queue[q.head]
 	q.queue[q.head], q.count, q.bytes = job{}, q.count-first.count, q.bytes-first.bytes
-	if q.head++; q.head > len(q.queue)/2 {
+	q.head++
+	if q.head > len(q.queue)/2 {
 		n := copy(q.queue, q.queue[q.head:])
 		clear(q.queue[n:])
 		q.queue, q.head = q.queue[:n], 0

@@ -85,7 +85,8 @@ func TestReleaseEndsEverythingOfAnAccount(t *testing.T) {
 		if released != 1 || len(r.All()) != 0 {
 			t.Errorf("its value was released %d times, and %d accounts remain", released, len(r.All()))
 		}
-		if run(); jobs != 2 {
+		run()
+		if jobs != 2 {
 			t.Error("the job of a caller that still held the account was dropped")
 		}
 		if slot.Of(r.Get("A")) == value {
@@ -107,7 +108,8 @@ func TestJobCountsAsTheRequestsThatItAnswers(t *testing.T) {
 			t.Errorf("the queue holds %d requests, want %d", q.Len(), jobsMax)
 		}
 		close(release)
-		if synctest.Wait(); q.Len() != 0 {
+		synctest.Wait()
+		if q.Len() != 0 {
 			t.Errorf("%d requests are left", q.Len())
 		}
 	})

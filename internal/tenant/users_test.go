@@ -11,7 +11,8 @@ func TestNoUserTakesAWholeShare(t *testing.T) {
 		t.Fatalf("the first user took %d", taken)
 	}
 	s.ReturnFor("greedy", taken)
-	if s.ReturnFor("other", 50); s.Held() != 0 || len(s.users) != 0 {
+	s.ReturnFor("other", 50)
+	if s.Held() != 0 || len(s.users) != 0 {
 		t.Errorf("%d units and %d users are left", s.Held(), len(s.users))
 	}
 }

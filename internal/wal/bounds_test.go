@@ -16,7 +16,8 @@ func TestBoundsFollowUpdates(t *testing.T) {
 		if bounds[u.Group] == nil {
 			bounds[u.Group] = new(l.Bounds(u.Group))
 		}
-		if ref.submit(t, l, u); rnd.IntN(3) == 0 {
+		ref.submit(t, l, u)
+		if rnd.IntN(3) == 0 {
 			continue
 		}
 		st, _ := l.State(u.Group)

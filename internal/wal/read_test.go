@@ -30,7 +30,8 @@ func TestReadOfBatchWrittenDuringTheRead(t *testing.T) {
 
 		reads := 0
 		l.w.active.f = &interruptedFile{l.w.active.f, func() {
-			if reads++; reads == interrupted {
+			reads++
+			if reads == interrupted {
 				put(t, l, Update{Group: 2, Entries: entries(2, 1, 2, 1, size)})
 				put(t, l, Update{Group: 2, Entries: entries(2, 2, 3, 1, size)}) // Evicts the entries of group 1.
 			}

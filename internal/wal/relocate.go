@@ -98,7 +98,8 @@ func (r *reclaimer) worthMoving(all []pinner, space *space) []pinner {
 		if i+1 < len(all) {
 			next = all[i+1].oldest
 		}
-		if cost += p.bytes; r.l.files.bytesBetween(all[0].oldest, next) >= max(1, gain*cost) {
+		cost += p.bytes
+		if r.l.files.bytesBetween(all[0].oldest, next) >= max(1, gain*cost) {
 			return all[:i+1]
 		}
 	}
@@ -148,14 +149,16 @@ func (r *reclaimer) move(g *group) bool {
 	entries = append(entries, g.tail[len(g.tail)-appended:]...)
 	g.runs = slices.DeleteFunc(g.runs, func(r *run) bool { return r.last <= g.start.Index })
 	reset := g.stateOp()
-	if reset.flags = rowReset; g.doubt != nil {
+	reset.flags = rowReset
+	if g.doubt != nil {
 		reset.flags |= rowDoubt
 	}
 	q.ops = append(q.ops, reset)
 	bytes := int64(0)
 	for _, run := range g.runs {
 		o := g.stateOp()
-		if o.run = run; run.lost != nil {
+		o.run = run
+		if run.lost != nil {
 			o.flags, o.row = rowLost, row{first: run.first, count: run.last + 1 - run.first, fold: run.lost.fold}
 		} else {
 			first := max(run.first, g.start.Index+1)

@@ -99,12 +99,14 @@ func TestDamagedGroupDoesNotPinTheLog(t *testing.T) {
 			if was.Damage == nil || was.Damage.Unknown != (batches > 1) {
 				t.Fatalf("damage: %v", was.Damage)
 			}
-			if churn(t, l, 2*staleSegmentsMax); l.w.firstSegment != 1 {
+			churn(t, l, 2*staleSegmentsMax)
+			if l.w.firstSegment != 1 {
 				t.Fatal("the group was relocated with rows that an older release cannot read")
 			}
 			for range 2 {
 				l.AllowLossRows()
-				if churn(t, l, 2*staleSegmentsMax); len(l.files.open) > staleSegmentsMax+4 {
+				churn(t, l, 2*staleSegmentsMax)
+				if len(l.files.open) > staleSegmentsMax+4 {
 					t.Errorf("the log has %d segments", len(l.files.open))
 				}
 				_ = l.Close()

@@ -25,7 +25,8 @@ func TestSuffixStaysWithinItsLimits(t *testing.T) {
 		fits := func(first, last uint64) bool {
 			all, disk := 0, 0
 			for i := int(first); i <= int(last); i++ {
-				if all += sizes[i]; i < cached {
+				all += sizes[i]
+				if i < cached {
 					disk += sizes[i]
 				}
 			}

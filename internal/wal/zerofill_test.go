@@ -41,7 +41,8 @@ func TestWALZeroesOnlyForSmallBatches(t *testing.T) {
 		if ahead := before - int64(l.w.next)*sectorSize; ahead < zeroAheadBytes/2 {
 			t.Errorf("preallocation returns %v: %d bytes are zeroed ahead of small batches", refusal, ahead)
 		}
-		if putBatches(64, 100); writes != 64 {
+		putBatches(64, 100)
+		if writes != 64 {
 			t.Errorf("preallocation returns %v: %d writes for 64 small batches", refusal, writes)
 		}
 		if err := l.Close(); err != nil {

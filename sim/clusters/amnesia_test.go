@@ -102,7 +102,8 @@ func (a *actor) teach() {
 			_, _ = by.call("STREAM.UPDATE."+kv.StreamName(b.Name), to.StreamConfig())
 		}()
 		for range 5000 {
-			if time.Sleep(time.Millisecond); a.alone(b) {
+			time.Sleep(time.Millisecond)
+			if a.alone(b) {
 				return
 			}
 		}

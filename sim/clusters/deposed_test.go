@@ -41,7 +41,8 @@ func askDeposed(t *testing.T, w *world) {
 		}
 		go func() {
 			for !w.done.Load() { // Ask the new leader as soon as there is one.
-				if time.Sleep(time.Millisecond); !h.leads(b) {
+				time.Sleep(time.Millisecond)
+				if !h.leads(b) {
 					continue
 				}
 				if m := h.take(stream, workers); m != nil {

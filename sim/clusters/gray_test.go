@@ -54,7 +54,8 @@ func (a *actor) hang() {
 	h, by := a.host(), []time.Duration{800 * time.Millisecond, time.Hour}[a.random.IntN(2)]
 	a.w.note("%s: each sync takes %s", h.name, by)
 	h.delaySyncs(by)
-	if a.pause(12 * time.Second); a.random.IntN(3) == 0 {
+	a.pause(12 * time.Second)
+	if a.random.IntN(3) == 0 {
 		h.cutPower(simfs.Outcome(a.random.IntN(4)))
 		h.start()
 	}

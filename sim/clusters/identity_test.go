@@ -141,7 +141,8 @@ func (o *operator) misname() {
 	runAs := func(name string, disk *simfs.FS) {
 		o.w.note("%s runs as %s", h.name, name)
 		h.reconfigure(func(c *config.Config) { c.ServerName = name })
-		if h.kill(); disk != nil {
+		h.kill()
+		if disk != nil {
 			h.mount(disk)
 		}
 		h.start()

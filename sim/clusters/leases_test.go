@@ -227,7 +227,8 @@ func (c *contender) hold(t *tenure) bool {
 		case err != nil:
 			c.move()
 		default:
-			if t.validUntil = sent.Add(t.ttl); refusedWith(c.writeFenced(t), api.ErrWrongLastSequence) {
+			t.validUntil = sent.Add(t.ttl)
+			if refusedWith(c.writeFenced(t), api.ErrWrongLastSequence) {
 				c.ended(t)
 				return false
 			}

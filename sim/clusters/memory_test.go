@@ -110,7 +110,8 @@ func (w *world) keepsQuorum(b *bucket, without *host) bool {
 		}
 		if st := p.state(s); st != nil && !st.Lacking && st.Status.Stopped == nil && h != without {
 			on, _ := a.On(p.cluster.ServerID())
-			if whole = append(whole, on.ID); st.Status.Applied > latest.Applied {
+			whole = append(whole, on.ID)
+			if st.Status.Applied > latest.Applied {
 				latest = st.Status
 			}
 		}

@@ -129,7 +129,8 @@ func TestCheckerOfResumes(t *testing.T) {
 		{"strict, omits an expired key", true, 1, []time.Duration{0, time.Second}, nil, false},
 	} {
 		h, b := &history{bucket: "b", keep: c.keep, clocks: true}, new(bucket)
-		if b.Metadata = map[string]string{api.MetadataRetain: "1h"}; c.strict {
+		b.Metadata = map[string]string{api.MetadataRetain: "1h"}
+		if c.strict {
 			b.Metadata[api.MetadataResume] = api.ResumeStrict
 		}
 		for i, ttl := range c.ttls {

@@ -96,7 +96,8 @@ func (a *actor) witnessedSnapshot(h *host) (snapshot *simfs.FS, server uint64) {
 			seen[line.Server].Run > line.Settled+uint64(len(line.Runs)))
 	}
 	for range 10 {
-		if time.Sleep(time.Second); !slices.ContainsFunc(a.w.hosts, unaware) {
+		time.Sleep(time.Second)
+		if !slices.ContainsFunc(a.w.hosts, unaware) {
 			return snapshot, line.Server
 		}
 	}

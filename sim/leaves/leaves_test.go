@@ -170,7 +170,8 @@ func (s *site) check(l *load) {
 		}
 		c.mu.Lock()
 		for n, revision := range c.acked {
-			if acked++; revision > uint64(len(stored)) || stored[revision-1].writer != c.name || stored[revision-1].number != n {
+			acked++
+			if revision > uint64(len(stored)) || stored[revision-1].writer != c.name || stored[revision-1].number != n {
 				w.t.Errorf("%s: write %d of %s was acknowledged as revision %d, which it is not", s.name, n, c.name, revision)
 			}
 		}

@@ -116,7 +116,8 @@ func (b *Bucket) Expiring(js jetstream.JetStream, prefix string, n int, at time.
 	_, err := write(js, func(yield func(*nats.Msg) bool) {
 		for i := range n {
 			m := b.put(prefix, i)
-			if m.Header = (nats.Header{"Nats-TTL": {max(time.Second, time.Until(at).Round(time.Second)).String()}}); !yield(m) {
+			m.Header = nats.Header{"Nats-TTL": {max(time.Second, time.Until(at).Round(time.Second)).String()}}
+			if !yield(m) {
 				return
 			}
 		}
@@ -154,12 +155,14 @@ func write(js jetstream.JetStream, msgs iter.Seq[*nats.Msg]) (last uint64, err e
 	var previous *nats.Msg
 	n := 0
 	for m := range msgs {
-		if n++; n%window == 0 {
+		n++
+		if n%window == 0 {
 			err = confirm(previous, 3)
 		} else if previous != nil {
 			err = js.Conn().PublishMsg(previous)
 		}
-		if previous = m; err != nil {
+		previous = m
+		if err != nil {
 			return 0, fmt.Errorf("aged: write %s: %w", m.Subject, err)
 		}
 	}
@@ -205,7 +208,10 @@ func (w *Watchers) add(b *Bucket, js jetstream.JetStream) error {
 		for entry := range watcher.Updates() {
 			if entry == nil {
 				initial <- n
-			} else if n++; n == b.QuietKeys+1 && entry.Key() == w.Probe {
+				continue
+			}
+			n++
+			if n == b.QuietKeys+1 && entry.Key() == w.Probe {
 				w.probed.Add(1)
 			} else if n > b.QuietKeys && entry.Key() != w.Probe {
 				err := fmt.Errorf("a watcher received the unchanged key %s again", entry.Key())

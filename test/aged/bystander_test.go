@@ -121,7 +121,8 @@ func newRun(b *testing.B, bucket Bucket) *run {
 }
 
 func (r *run) must(err error) {
-	if r.b.Helper(); err != nil {
+	r.b.Helper()
+	if err != nil {
 		r.b.Fatal(err)
 	}
 }
@@ -142,7 +143,8 @@ func (r *run) try(args ...string) error {
 	var stderr strings.Builder
 	cmd := exec.Command(command[0], args...)
 	cmd.Env = append(os.Environ(), "NATS_URL="+r.servers[0].URL(), "XDG_CONFIG_HOME="+r.servers[0].Dir)
-	if cmd.Stderr = &stderr; args[0] == "cluster" {
+	cmd.Stderr = &stderr
+	if args[0] == "cluster" {
 		cmd.Stdout = &stderr // It has the findings of a check.
 	}
 	if err := cmd.Run(); err != nil {
@@ -210,7 +212,8 @@ func (r *run) list() {
 	kv, err := r.js.KeyValue(ctx, r.Name)
 	r.must(err)
 	keys, err := kv.Keys(ctx)
-	if r.must(err); len(keys) < r.QuietKeys+busyKeys {
+	r.must(err)
+	if len(keys) < r.QuietKeys+busyKeys {
 		r.b.Errorf("only %d keys are listed", len(keys))
 	}
 }

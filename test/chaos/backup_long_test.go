@@ -43,7 +43,8 @@ func TestBackupDrill(t *testing.T) {
 	ledger := f.stopLoad()
 	if last := d.restoreMoments(ledger); last < len(ledger) {
 		lost := disaster.Sub(ledger[last])
-		if t.Logf("restored %d of %d revisions; lost the last %v", last, len(ledger), lost); lost > interval {
+		t.Logf("restored %d of %d revisions; lost the last %v", last, len(ledger), lost)
+		if lost > interval {
 			t.Errorf("lost more than %v", interval)
 		}
 	}
@@ -70,7 +71,8 @@ func TestBackupMillionKeys(t *testing.T) {
 	restore := func(dir, name string) {
 		d.run("restore", dir, at, "--bucket=B", "--as", name)
 		s, err := js.Stream(t.Context(), "KV_"+name)
-		if d.ok(err); s.CachedInfo().State.Msgs != keys {
+		d.ok(err)
+		if s.CachedInfo().State.Msgs != keys {
 			t.Errorf("restored %d keys", s.CachedInfo().State.Msgs)
 		}
 		d.ok(js.DeleteKeyValue(t.Context(), name))
@@ -82,7 +84,8 @@ func TestBackupMillionKeys(t *testing.T) {
 	cluster, clusterAt := d.connect(process.NewCluster(t, 3, "")...)
 	d.run("restore", dir, clusterAt, "--replicas=3")
 	s, err := cluster.Stream(t.Context(), "KV_B")
-	if d.ok(err); s.CachedInfo().State.Msgs != keys {
+	d.ok(err)
+	if s.CachedInfo().State.Msgs != keys {
 		t.Errorf("restored %d keys with three replicas", s.CachedInfo().State.Msgs)
 	}
 

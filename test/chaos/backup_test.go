@@ -168,7 +168,8 @@ func (d *backupDrill) start(cmd *exec.Cmd, name string) (kill func()) {
 		_ = cmd.Wait()
 	}
 	d.Cleanup(func() {
-		if kill(); d.Failed() || name != "weed" {
+		kill()
+		if d.Failed() || name != "weed" {
 			d.Logf("%s:\n%s", name, log.Bytes()[max(0, log.Len()-3000):])
 		}
 	})
@@ -250,7 +251,8 @@ func (d *backupDrill) compare(js jetstream.JetStream, bucket string) (last uint6
 	d.ok(w.Stop())
 	for revision := uint64(1); revision <= last; revision++ {
 		key, deleted := drillWrite(revision)
-		if want[key] = fmt.Sprint(revision, jetstream.KeyValuePut, fmt.Sprint(revision)); deleted {
+		want[key] = fmt.Sprint(revision, jetstream.KeyValuePut, fmt.Sprint(revision))
+		if deleted {
 			want[key] = fmt.Sprint(revision, jetstream.KeyValueDelete, "")
 		}
 	}
@@ -360,7 +362,8 @@ func (d *backupDrill) restoreMoments(ledger []time.Time) (last int) {
 		if d.compare(js, name) != uint64(i+1) {
 			d.Fatalf("the restore to %v does not end at revision %d", ledger[i], i+1)
 		}
-		if exact++; exact == 10 {
+		exact++
+		if exact == 10 {
 			return last
 		}
 	}

@@ -96,7 +96,8 @@ func (f *followers) current(kv jetstream.KeyValue, start time.Time, limit time.D
 	})
 	for name, seen := range f.seen {
 		for seen.Load() < revision {
-			if time.Sleep(50 * time.Millisecond); time.Since(start) > limit {
+			time.Sleep(50 * time.Millisecond)
+			if time.Since(start) > limit {
 				f.t.Fatalf("watcher %s is at revision %d of %d after %s", name, seen.Load(), revision, limit)
 			}
 		}

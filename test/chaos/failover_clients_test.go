@@ -126,7 +126,8 @@ func (s *site) start(name, line string, works func(output string, c *change) boo
 			s.t.Logf("%s (%v) printed:\n%s", name, err, text[max(0, len(text)-1000):])
 		}
 	})
-	if s.connections++; works != nil {
+	s.connections++
+	if works != nil {
 		s.probes[name] = func(c *change) bool { return works(output(), c) }
 	}
 }

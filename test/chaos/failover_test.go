@@ -102,7 +102,8 @@ func newSite(t *testing.T, programs string, servers int, check balancerCheck) *s
 	for _, server := range s.servers {
 		urls = append(urls, server.URL())
 	}
-	if s.url = strings.Join(urls, ","); balanced {
+	s.url = strings.Join(urls, ",")
+	if balanced {
 		s.balancer, s.url, s.target = startHAProxy(t, front, s.servers, check), "nats://"+front, balancerTarget
 	}
 	js := s.admin(0)

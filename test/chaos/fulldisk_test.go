@@ -78,7 +78,8 @@ func TestChaosFullDisk(t *testing.T) {
 		f.untilHealth(victim, true, time.Minute)
 		t.Logf("cycle %d: n%d, the %s, was full for %d MiB of writes, and served again after %s", cycle+1, victim, role, mib, took.Round(time.Millisecond))
 	}
-	if t.Logf("the largest log took %d MiB", largest>>20); largest > sharedDiskBytes*5/8 {
+	t.Logf("the largest log took %d MiB", largest>>20)
+	if largest > sharedDiskBytes*5/8 {
 		t.Error("the log of a server with free space is not bounded")
 	}
 	f.judge()

@@ -33,7 +33,8 @@ func openFrom(t *testing.T, url, bucket string) *cleatkv.Bucket {
 	nc, err := nats.Connect(url, cleatkv.Failover())
 	must(t, err)
 	t.Cleanup(func() {
-		if nc.Close(); nc.Stats().Reconnects > 1 {
+		nc.Close()
+		if nc.Stats().Reconnects > 1 {
 			t.Logf("a client reconnected %d times", nc.Stats().Reconnects)
 		}
 	})

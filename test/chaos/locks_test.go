@@ -255,7 +255,8 @@ func judgeFencedWrites(t *testing.T, s *process.Server) {
 	var last uint64
 	for _, e := range history {
 		token, err := strconv.ParseUint(string(e.Value()), 10, 64)
-		if must(t, err); token < last {
+		must(t, err)
+		if token < last {
 			t.Errorf("revision %d has token %d, after token %d", e.Revision(), token, last)
 		}
 		last = token

@@ -32,7 +32,8 @@ func TestMarkersStayLevel(t *testing.T) {
 		t.Run(engine, func(t *testing.T) {
 			t.Parallel()
 			check := func(_ any, err error) {
-				if t.Helper(); err != nil {
+				t.Helper()
+				if err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -58,7 +59,8 @@ func TestMarkersStayLevel(t *testing.T) {
 					check(js.PublishAsync(subject, value, patient))
 					check(js.PublishMsgAsync(&nats.Msg{Subject: subject, Header: nats.Header{"KV-Operation": {"DEL"}}}, patient))
 				}
-				if <-js.PublishAsyncComplete(); time.Since(began) < *churnFor*time.Duration(len(stored)+1)/samples {
+				<-js.PublishAsyncComplete()
+				if time.Since(began) < *churnFor*time.Duration(len(stored)+1)/samples {
 					continue
 				}
 				before := process.CPU(server.Pid()) // The server's CPU time is steadier than the wall clock.
@@ -85,7 +87,8 @@ func checkLevel(t *testing.T, what string, samples []float64, ratioMax float64) 
 	for quarter := range slices.Chunk(samples, len(samples)/4) {
 		medians = append(medians, slices.Sorted(slices.Values(quarter))[len(quarter)/2])
 	}
-	if t.Logf("%s, by quarter: %.0f", what, medians); medians[3] > ratioMax*medians[1] {
+	t.Logf("%s, by quarter: %.0f", what, medians)
+	if medians[3] > ratioMax*medians[1] {
 		t.Errorf("%s keeps growing: %.0f", what, samples)
 	}
 }

@@ -90,7 +90,8 @@ func TestChaosRollingReplacement(t *testing.T) {
 		}
 		wrong += book.Verify(t, stored)
 		n := book.Count()[ledger.Acknowledged]
-		if acked += n; n == 0 {
+		acked += n
+		if n == 0 {
 			t.Errorf("no write to %s was acknowledged: there was no load", book.Bucket)
 		}
 	}

@@ -231,7 +231,8 @@ func (s *site) replace(server *process.Server) (rebuild, slowest time.Duration) 
 	began := time.Now()
 	s.must(server.Launch())
 	for server.Healthy() != nil { // The pauses of package wait grow, which would blur the figure.
-		if time.Sleep(200 * time.Millisecond); time.Since(began) > patience || server.Exited() {
+		time.Sleep(200 * time.Millisecond)
+		if time.Since(began) > patience || server.Exited() {
 			s.t.Fatalf("%s is not rebuilt: %v", server.Name, server.Healthy())
 		}
 	}

@@ -143,7 +143,8 @@ func (m *model) checkPast() {
 	for _, c := range m.copies {
 		wantMarkers, wantFirst := outline(origin)
 		for key, byMarker := range m.erased {
-			if delete(wantFirst, key); !byMarker && !c.mirror {
+			delete(wantFirst, key)
+			if !byMarker && !c.mirror {
 				wantFirst[key] = "first"
 			}
 		}
@@ -220,7 +221,8 @@ func TestEveryRemovalReachesEveryReader(t *testing.T) {
 		var moment time.Time
 		remove := func() {
 			for _, i := range random.Perm(len(ways)) {
-				if ways[i].do(m, keys[i], strings.TrimSuffix(keys[i], "k")+"*"); random.IntN(2) == 0 {
+				ways[i].do(m, keys[i], strings.TrimSuffix(keys[i], "k")+"*")
+				if random.IntN(2) == 0 {
 					m.put(fmt.Sprint("other", random.IntN(3)), keys[i])
 				}
 			}

@@ -191,7 +191,8 @@ func (w *world) absent(restart bool, fn func()) {
 	for _, s := range down {
 		s.Kill()
 	}
-	if fn(); restart {
+	fn()
+	if restart {
 		down = append(down, w.hub.Servers[0])
 		check(w.hub.Servers[0].Stop()) // After a kill, the replay of its log would refill the window.
 	}

@@ -118,7 +118,8 @@ func (f *fleet) expectLoaded(hosts []*monitor, want ...string) {
 		for _, group := range page.Data.Groups {
 			got = append(got, group.Name)
 		}
-		if slices.Sort(got); !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			f.t.Fatalf("%s has loaded %q, want %q", m.name, got, want)
 		}
 	}

@@ -189,7 +189,8 @@ func TestServicesLoadOnlyGoodFiles(t *testing.T) {
 	s.awaitServices(2, "green")
 
 	accepted, err := filepath.Glob(filepath.Join(s.dir, "accepted.*"))
-	if s.check(err); len(accepted) < 6 {
+	s.check(err)
+	if len(accepted) < 6 {
 		t.Errorf("only %d files were checked", len(accepted))
 	}
 	for _, path := range accepted {

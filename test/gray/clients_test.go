@@ -200,7 +200,8 @@ func startRequester(t *testing.T, s *process.Server) *requester {
 		failed := slices.ContainsFunc(buckets, fails)
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if r.rounds = append(r.rounds, [2]time.Time{began, time.Now()}); failed {
+		r.rounds = append(r.rounds, [2]time.Time{began, time.Now()})
+		if failed {
 			r.rounds = nil
 		}
 	})

@@ -81,7 +81,8 @@ func TestReloadIsCheckedAndReported(t *testing.T) {
 			options = append(options, nats.ClientCert(at+"/server.pem", at+"/server-key.pem"))
 		}
 		nc, err := nats.Connect(client, options...)
-		if nc.Close(); (err == nil) != admitted {
+		nc.Close()
+		if (err == nil) != admitted {
 			t.Errorf("a certificate from %q: %v", issuer, err)
 		}
 	}
@@ -103,7 +104,8 @@ func TestReloadIsCheckedAndReported(t *testing.T) {
 	await(remotes, `"ok"`, "")
 	hubServer.Signal(syscall.SIGSTOP)
 	frozen := time.Now()
-	if await(remotes, "is not connected", ""); time.Since(frozen) > 14*time.Second {
+	await(remotes, "is not connected", "")
+	if time.Since(frozen) > 14*time.Second {
 		t.Error("the frozen hub was detected only by the default pings")
 	}
 }

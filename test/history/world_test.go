@@ -91,7 +91,8 @@ func (w *world) leaf(name string, hub []string) *process.Server {
 }
 
 func (w *world) ok(err error) {
-	if w.Helper(); err != nil {
+	w.Helper()
+	if err != nil {
 		w.Fatal(err)
 	}
 }

@@ -61,7 +61,8 @@ func (e engine) start(line string) container {
 		limits, address, volume, line))...)
 	c := container{engine: e, url: address}
 	wait.For(e, "the server is ready", func() error {
-		if c.log = e.podman("logs", "cleat"); !strings.Contains(c.log, "Server is ready") {
+		c.log = e.podman("logs", "cleat")
+		if !strings.Contains(c.log, "Server is ready") {
 			return fmt.Errorf("the log so far:\n%s", c.log)
 		}
 		return nil

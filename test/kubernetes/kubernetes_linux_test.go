@@ -94,7 +94,8 @@ func (s *site) awaitReady(n int) {
 func (s *site) undisturbed(f func()) {
 	s.Helper()
 	before := s.run(podUIDs)
-	if f(); s.run(podUIDs) != before {
+	f()
+	if s.run(podUIDs) != before {
 		s.Error("a pod was restarted")
 	}
 }
@@ -246,7 +247,8 @@ func (s *site) loseAllVolumes() {
 		// The backup may have seen the drill's bucket without finishing its first copy.
 		out, err := s.try(blocks[1].text)
 		exit, _ := errors.AsType[*exec.ExitError](err)
-		if s.Log(out); err != nil && (exit == nil || exit.ExitCode() != 3 || !strings.Contains(out, "cannot restore bucket drill, whose first copy")) {
+		s.Log(out)
+		if err != nil && (exit == nil || exit.ExitCode() != 3 || !strings.Contains(out, "cannot restore bucket drill, whose first copy")) {
 			s.Fatal(err)
 		}
 	})

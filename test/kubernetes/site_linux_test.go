@@ -29,7 +29,8 @@ var (
 )
 
 func TestMain(m *testing.M) {
-	if flag.Parse(); *inPod {
+	flag.Parse()
+	if *inPod {
 		log.Fatal(runWorkload(context.Background()))
 	}
 	m.Run()

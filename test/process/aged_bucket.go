@@ -104,7 +104,8 @@ func (b *AgedBucket) Delete(t testing.TB, key string) uint64 {
 func (b *AgedBucket) Values() map[string]string {
 	values := map[string]string{}
 	for _, c := range b.Changes {
-		if values[c.Key] = c.Value; c.Deleted {
+		values[c.Key] = c.Value
+		if c.Deleted {
 			delete(values, c.Key)
 		}
 	}

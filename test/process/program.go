@@ -54,7 +54,8 @@ func Background(t testing.TB, cmd *exec.Cmd) *Program {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if p.Kill(); t.Failed() {
+		p.Kill()
+		if t.Failed() {
 			t.Logf("%s, last lines:\n%s", cmd, p.LogTail(30))
 		}
 	})

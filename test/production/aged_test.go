@@ -56,7 +56,8 @@ func (a *agedClients) start(watch bool) {
 	}
 	for i, b := range a.buckets {
 		js := a.conns[i]
-		if a.running.Go(func() { b.KeepExpiring(ctx, js) }); !watch {
+		a.running.Go(func() { b.KeepExpiring(ctx, js) })
+		if !watch {
 			continue
 		}
 		a.apps.c.await("the watchers of "+b.Name, func() error {

@@ -135,7 +135,8 @@ func (a *applications) repeat(ctx context.Context, f func()) {
 func (a *applications) put(orders jetstream.KeyValue) {
 	key, value := a.ledger.Next("nats")
 	revision, err := orders.PutString(context.Background(), key, value)
-	if a.ledger.End(value, ledger.OutcomeOf(err), revision); err == nil {
+	a.ledger.End(value, ledger.OutcomeOf(err), revision)
+	if err == nil {
 		a.puts.Add(1)
 	}
 }

@@ -73,7 +73,8 @@ func TestProduction(t *testing.T) {
 		s.apps.start()
 		s.aged.stop()
 		s.aged.start(s.Servers[0].Command == nil) // Servers of 0.5 stall when such watchers resume.
-		if t.Logf("%s: %.0f s; %s", step.name, time.Since(began).Seconds(), s.apps); t.Failed() {
+		t.Logf("%s: %.0f s; %s", step.name, time.Since(began).Seconds(), s.apps)
+		if t.Failed() {
 			return
 		}
 	}

@@ -84,7 +84,8 @@ func TestEveryTestRuns(t *testing.T) {
 			t.Fatalf("want three columns: %s", line)
 		}
 		s := suite(strings.Fields(columns[1]))
-		if suites = append(suites, s); s.flag("-bench") == "" && !slices.ContainsFunc(tests, s.runs) {
+		suites = append(suites, s)
+		if s.flag("-bench") == "" && !slices.ContainsFunc(tests, s.runs) {
 			t.Errorf("the suite %s runs no test", strings.TrimSpace(columns[0]))
 		}
 	}

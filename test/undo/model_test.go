@@ -75,7 +75,8 @@ func (m *model) stateAt(filter string, revision, rest uint64) map[string]string 
 		if selected := subject.Match(filter, c.Key); selected && c.Revision > revision || !selected && c.Revision > rest {
 			continue
 		}
-		if values[c.Key] = c.Value; c.Deleted {
+		values[c.Key] = c.Value
+		if c.Deleted {
 			delete(values, c.Key)
 		}
 	}
@@ -165,7 +166,8 @@ func (m *model) checkRollback(line, filter string) (notes string, ok bool) {
 		check(json.Unmarshal([]byte(row), &c))
 		changes = append(changes, process.Change{Key: c.Key, Value: values[c.Key], Deleted: values[c.Key] == ""})
 	}
-	if m.record(changes); !maps.Equal(values, want) {
+	m.record(changes)
+	if !maps.Equal(values, want) {
 		m.Fatalf("%s: got %.20v, want %.20v\n%s", line, values, want, notes)
 	}
 	return notes, true

@@ -158,7 +158,8 @@ func testMistakes(t *testing.T, c *process.Cluster, js jetstream.JetStream) {
 					got[e.Key] = string(e.Value)
 				}
 				_, current := got["end"]
-				if delete(got, "end"); !current || !maps.Equal(got, original) {
+				delete(got, "end")
+				if !current || !maps.Equal(got, original) {
 					return fmt.Errorf("it has %v; current: %t, error: %v", got, current, view.Err())
 				}
 				return nil

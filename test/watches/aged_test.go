@@ -56,7 +56,8 @@ func (u user) httpWatch(filter, lastID string) events {
 	}
 	url := fmt.Sprintf("%s://%s/v1/kv/%s?watch=true&filter=%s", scheme, u.a.Servers[0].API, u.AgedBucket.Name, filter)
 	request := must(http.NewRequestWithContext(ctx, http.MethodGet, url, nil))
-	if request.Header.Set("Last-Event-ID", lastID); u.a.TLS != nil {
+	request.Header.Set("Last-Event-ID", lastID)
+	if u.a.TLS != nil {
 		request.SetBasicAuth(process.App, process.Password)
 	}
 	response := must((&http.Client{Transport: &http.Transport{TLSClientConfig: u.a.TLS, DisableKeepAlives: true}}).Do(request))
@@ -171,14 +172,16 @@ func (u user) watches() {
 	for e := <-w.Updates(); e != nil; e = <-w.Updates() {
 		got[e.Key()] = string(e.Value())
 	}
-	if check(w.Stop()); !maps.Equal(got, u.Values()) {
+	check(w.Stop())
+	if !maps.Equal(got, u.Values()) {
 		u.Errorf("a watch starts with the keys %v", slices.Sorted(maps.Keys(got)))
 	}
 
 	u.a.Restart(u.T)
 	saved := u.Changes[len(u.Changes)-1].Revision
 	want := []uint64{u.Put(u.T, "once.a", "2"), u.Put(u.T, "once.a", "3"), u.Delete(u.T, "once.b"), u.Put(u.T, "new.a", "end")}
-	if tool.AwaitLog(u.T, ": end"); strings.Contains(tool.Log(), missedDeletes) || strings.Count(tool.Log(), "once.a") != 3 {
+	tool.AwaitLog(u.T, ": end")
+	if strings.Contains(tool.Log(), missedDeletes) || strings.Count(tool.Log(), "once.a") != 3 {
 		u.Errorf("kv watch has printed:\n%s", tool.Log())
 	}
 	w = must(u.KV.WatchAll(ctx, jetstream.ResumeFromRevision(saved+1)))
@@ -186,7 +189,8 @@ func (u user) watches() {
 	for e := <-w.Updates(); e != nil; e = <-w.Updates() {
 		resumed = append(resumed, e.Revision())
 	}
-	if check(w.Stop()); !slices.Equal(resumed, want) {
+	check(w.Stop())
+	if !slices.Equal(resumed, want) {
 		u.Errorf("a resumed watch receives %v, want %v", resumed, want)
 	}
 	wait.True(u.T, "the view", func() bool {

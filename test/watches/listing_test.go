@@ -36,7 +36,8 @@ func fillListed(t *testing.T, js jetstream.JetStream, bucket string) (live []str
 			write(i, nats.Header{"KV-Operation": {"DEL"}})
 			continue
 		}
-		if live = append(live, longKey(i)); i%10 == 6 {
+		live = append(live, longKey(i))
+		if i%10 == 6 {
 			write(i, nil)
 		}
 	}

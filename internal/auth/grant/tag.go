@@ -63,7 +63,8 @@ func parseTag(text string) (g Grant, err error) {
 	if fields[0] == "deny" {
 		g.Allow, g.Deny, g.AnyCase = 0, g.Allow, true
 	}
-	if g.Bucket = fields[2]; len(fields) == 4 {
+	g.Bucket = fields[2]
+	if len(fields) == 4 {
 		g.Keys = strings.Split(fields[3], "+")
 	}
 	return g, g.Check()

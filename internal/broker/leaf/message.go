@@ -16,7 +16,8 @@ func (c *conn) receive(op *wire.LeafOp) {
 	m := broker.Arrival{To: string(op.Subject), Header: op.Header, Data: op.Data}
 	// Resolve the subject mapping once. A weighted mapping picks a random destination, and the permission check and the
 	// routing must use the same one.
-	if m.Resolved = c.client.Account().Resolve(m.To); m.Resolved == "" {
+	m.Resolved = c.client.Account().Resolve(m.To)
+	if m.Resolved == "" {
 		return
 	}
 	m.Reply, m.Subject = wire.SplitDelivered(string(op.Reply))
@@ -51,7 +52,8 @@ func (c *conn) authorize(m *broker.Arrival) bool {
 		v = c.client.Admit(m.Resolved, m.Header, m.Data)
 	}
 	ok := accept(v) && (v.Decided || p.mayPublish(c.client, m.To, m.Resolved)) && accept(p.receiveKeys.Admit(m.To, m.Header, m.Data))
-	if m.OpenReply = v.OpenReply; ok {
+	m.OpenReply = v.OpenReply
+	if ok {
 		c.client.Await(m.To, m.Reply, v)
 	}
 	return ok

@@ -220,7 +220,8 @@ func userFilters(p *auth.Permissions) (publish, subscribe filter) {
 	}
 	subscribe = filter{allow: withoutQueueRules(r.Subscribe.Allow), deny: withoutQueueRules(r.Subscribe.Deny)}
 	if r.Grants != nil { // Grants cannot be sent as a list of subjects, so this server checks each message.
-		if subscribe.allow = nil; publish.allow != nil {
+		subscribe.allow = nil
+		if publish.allow != nil {
 			publish.allow = append(slices.Clip(publish.allow), "$JS.>", kv.AllBuckets)
 		}
 	}

@@ -104,7 +104,8 @@ func (d *dialer) run(ctx context.Context) {
 		}
 		// Try the next address almost immediately. The jitter keeps leaf nodes from all reconnecting at the same time.
 		delay := rand.N(min(reconnect, time.Second) / 4)
-		if attempts++; attempts >= len(urls) {
+		attempts++
+		if attempts >= len(urls) {
 			attempts, delay = 0, reconnect+delay
 		}
 		d.mu.Lock()

@@ -105,7 +105,8 @@ func (g *gateway) changed(s service, on bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	op := byte(opOff)
-	if delete(g.services, s); on {
+	delete(g.services, s)
+	if on {
 		op, g.services[s] = opOn, true
 	}
 	for server, synced := range g.relays { // order: each server is notified independently
@@ -145,7 +146,8 @@ func (g *gateway) deliver(_ uint64, payload []byte) error {
 	if header := d.Bytes(); len(header) > 0 {
 		m.Header = header
 	}
-	if m.Data = d.B; d.Bad {
+	m.Data = d.B
+	if d.Bad {
 		return errMalformed
 	}
 	var err error

@@ -93,7 +93,8 @@ func (r *relay) learn(from uint64, payload []byte) error {
 		return nil // The full list is requested again when the connection is back.
 	}
 	for i, s := range changed {
-		if delete(o.services, s); on[i] {
+		delete(o.services, s)
+		if on[i] {
 			o.services[s] = true
 		}
 		if from == current && reset == nil {

@@ -54,7 +54,8 @@ func TestInterestSurvivesFullQueue(t *testing.T) {
 		if !has("new") || has("old") {
 			t.Fatalf("after the queue has drained: new is %t, old is %t", has("new"), has("old"))
 		}
-		if sender.changed(interest{account: "A", subject: "later"}, true); !has("later") {
+		sender.changed(interest{account: "A", subject: "later"}, true)
+		if !has("later") {
 			t.Error("later subscriptions are not announced")
 		}
 	})

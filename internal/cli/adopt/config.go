@@ -84,7 +84,8 @@ func (c config) metadata() map[string]string {
 func (c config) with(key, value string) config {
 	c = maps.Clone(c)
 	m := c.metadata()
-	if m[key] = value; value == "" {
+	m[key] = value
+	if value == "" {
 		delete(m, key)
 	}
 	c.set("metadata", m)

@@ -79,7 +79,8 @@ func (m *Move) send(ctx context.Context, s *Status, p api.RestorePart, consumers
 			case msg.Seq > state.LastSeq:
 				return errStopReading // It was written after the status query; the next round copies it.
 			}
-			if n++; n%10_000 == 0 && m.Progress != nil {
+			n++
+			if n%10_000 == 0 && m.Progress != nil {
 				m.Progress(msg.Seq, state.LastSeq)
 			}
 			if err := w.Message(msg); err != nil {
@@ -142,7 +143,8 @@ func prune(ctx context.Context, name string, original, copied *Side) (lost []uin
 // each message's subject up to that sequence, which also removes the subject's earlier messages.
 func (s *Side) remove(ctx context.Context, cfg config, gone []uint64) error {
 	name, denied := cfg.name(), false
-	if cfg.get("deny_delete", &denied); !denied {
+	cfg.get("deny_delete", &denied)
+	if !denied {
 		request := func(i int) (string, any) {
 			return "STREAM.MSG.DELETE." + name, map[string]any{"seq": gone[i], "no_erase": true}
 		}

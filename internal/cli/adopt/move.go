@@ -59,7 +59,8 @@ func (m *Move) Status(ctx context.Context) (*Status, error) {
 		if err != nil {
 			return nil, err
 		}
-		if fenced = ok; ok {
+		fenced = ok
+		if ok {
 			s.Config = was
 		}
 	}

@@ -77,7 +77,8 @@ func (s *Side) replicas(ctx context.Context, name string) (all []string, inFiles
 	all = []string{i.Cluster.Leader}
 	current := 1
 	for _, r := range i.Cluster.Replicas {
-		if all = append(all, r.Name); r.Current && !r.Offline {
+		all = append(all, r.Name)
+		if r.Current && !r.Offline {
 			current++
 		}
 	}

@@ -38,7 +38,8 @@ func (c config) forReplay(last uint64) config {
 	i.set("max_msg_size", -1) // nats-server counts the writer header of an audited bucket.
 	i.set("duplicate_window", replayWindow)
 	var perSubject bool
-	if c.get("discard_new_per_subject", &perSubject); perSubject {
+	c.get("discard_new_per_subject", &perSubject)
+	if perSubject {
 		i.set("discard_new_per_subject", false)
 		i.set("max_msgs_per_subject", -1)
 	}
@@ -57,7 +58,8 @@ const replayWindow = 100 * time.Millisecond
 func (m *Move) replay(ctx context.Context) (n uint64, err error) {
 	for moved := time.Now(); ; time.Sleep(replayWindow) {
 		stored, err := m.replayOnce(ctx)
-		if n += stored; stored > 0 {
+		n += stored
+		if stored > 0 {
 			moved = time.Now()
 		}
 		if !errors.Is(err, errDuplicate) || time.Since(moved) > m.From.Timeout {
@@ -210,7 +212,8 @@ func (p *replayer) awaitAcks(ctx context.Context, outstanding uint64) error {
 		if ack.Duplicate {
 			return fmt.Errorf("message %d of stream %s: %w", p.acked+1, p.name, errDuplicate)
 		}
-		if p.acked++; ack.Seq != p.acked {
+		p.acked++
+		if ack.Seq != p.acked {
 			return fmt.Errorf("the old server stored message %d of stream %s under the wrong sequence, %d", p.acked, p.name, ack.Seq)
 		}
 	}

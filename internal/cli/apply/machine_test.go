@@ -99,7 +99,8 @@ func (w *world) settle() {
 	for a, steps := w.m.next(), 0; a != nil; a, steps = w.m.next(), steps+1 {
 		w.require(steps < 100, "the machine comes to rest")
 		w.do(a)
-		if w.crashIn--; w.crashIn == 0 {
+		w.crashIn--
+		if w.crashIn == 0 {
 			w.log("crash")
 			w.restart()
 		}
@@ -110,7 +111,8 @@ func (w *world) do(a action) {
 	switch a := a.(type) {
 	case check:
 		w.require(w.checking == nil, "checks do not overlap")
-		if w.checking = &a.offer; !w.slow {
+		w.checking = &a.offer
+		if !w.slow {
 			w.endCheck(string(a.content.Data) != "invalid")
 		}
 	case install:
@@ -148,7 +150,8 @@ func (w *world) install(a install) {
 	w.require(w.trial.Failure.ID != a.next.id || w.trial.Failure.Count < rejectAfter, "a rejected version is not installed")
 	if w.policy.reverts {
 		if w.trial.Fallback == nil {
-			if w.saved = w.disk; a.good.content != nil {
+			w.saved = w.disk
+			if a.good.content != nil {
 				w.saved = string(a.good.content.Data)
 			}
 			w.trial.Fallback = &export.Fallback{Empty: w.saved == ""}
@@ -307,7 +310,8 @@ func TestServiceThatCannotStartWithoutFiles(t *testing.T) {
 		w := newWorld(t, reverting, disk)
 		w.event("1:a")
 		for range 25 {
-			if w.event("fail"); w.timer {
+			w.event("fail")
+			if w.timer {
 				w.event("tick")
 			}
 		}
@@ -350,7 +354,8 @@ func TestMachineUnderRandomEvents(t *testing.T) {
 			case random.IntN(4) == 0:
 				w.m.stop()
 			}
-			if w.settle(); w.m.stopping && w.m.idle() {
+			w.settle()
+			if w.m.stopping && w.m.idle() {
 				w.require(w.trial.Fallback == nil || w.jammed || w.disk == w.saved, "a stop leaves no untested version")
 				w.restart()
 				w.settle()
@@ -368,7 +373,8 @@ func TestMachineUnderRandomEvents(t *testing.T) {
 		calm := func() {
 			for range 8 {
 				w.offer(revision, content)
-				if w.event("tick"); w.running {
+				w.event("tick")
+				if w.running {
 					w.endRun(serves())
 					w.settle()
 				}

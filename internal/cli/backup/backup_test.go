@@ -168,7 +168,8 @@ func TestRestoreKeepsRevisionsAndConsumers(t *testing.T) {
 	r.ok(must(worker.Next()).DoubleAck(r.ctx))
 	want := r.dump("B")
 	sum, err := r.store.Create(r.ctx, r.session, Options{Selection: []string{"B", "absent"}, Notify: quiet})
-	if r.fails(err, `"absent"`); len(sum.Streams) != 1 {
+	r.fails(err, `"absent"`)
+	if len(sum.Streams) != 1 {
 		t.Errorf("a wrong name stopped the backup of the others: %+v", sum)
 	}
 	r.create()
@@ -337,7 +338,8 @@ func TestDamageIsNamedAndRefused(t *testing.T) {
 		altered := slices.Clone(intact)
 		altered[len(altered)/2] ^= 1
 		for _, content := range [][]byte{nil, intact[:len(intact)-1], altered, append(slices.Clone(intact), ' ')} {
-			if r.ok(os.Remove(path)); content != nil {
+			r.ok(os.Remove(path))
+			if content != nil {
 				r.ok(os.WriteFile(path, content, 0o600))
 			}
 			if d := must(r.store.Verify(r.ctx)).Damage; len(d) != 1 || d[0].File != name {
@@ -345,7 +347,8 @@ func TestDamageIsNamedAndRefused(t *testing.T) {
 			}
 			r.fails(r.restore(RestoreOptions{}), name)
 			pruned, err := r.store.Prune(r.ctx, time.Now(), 0, true)
-			if r.fails(err, name); len(pruned) > 0 && strings.HasPrefix(name, root) { // Then only the older backup is intact.
+			r.fails(err, name)
+			if len(pruned) > 0 && strings.HasPrefix(name, root) { // Then only the older backup is intact.
 				t.Fatalf("%s is damaged, but prune deleted %v", name, pruned)
 			}
 			r.ok(os.WriteFile(path, intact, 0o600))
@@ -361,7 +364,8 @@ type failingTarget struct {
 }
 
 func (f *failingTarget) create(name string) (upload, error) {
-	if f.left--; f.left < 0 {
+	f.left--
+	if f.left < 0 {
 		return nil, errors.New("disk full")
 	}
 	return f.Target.create(name)

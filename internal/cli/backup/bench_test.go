@@ -42,7 +42,8 @@ func BenchmarkRestoreLongChain(b *testing.B) {
 		err := cmd.Wait()
 		stop()
 		r.ok(err)
-		if cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(); r.dump("copy") != r.dump("B") {
+		cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+		if r.dump("copy") != r.dump("B") {
 			b.Fatal("the restored bucket differs")
 		}
 		r.ok(r.js.DeleteKeyValue(r.ctx, "copy"))

@@ -120,7 +120,8 @@ func (s *Store) readManifests(ctx context.Context, id string, n int) ([]*manifes
 	defer abort(nil)
 	forEach(n, requestsMax, func(i int) {
 		m, name := new(manifest), manifestName(id, i)
-		if errs[i] = readRecord(ctx, s.Target, name, m); errs[i] == nil && (m.Backup != id || m.Index != i) {
+		errs[i] = readRecord(ctx, s.Target, name, m)
+		if errs[i] == nil && (m.Backup != id || m.Index != i) {
 			errs[i] = damaged(name, "altered: it is a copy of %s", manifestName(m.Backup, m.Index))
 		}
 		switch {
@@ -177,7 +178,8 @@ func (h *head) summary() Summary {
 		s.Kind = "follow"
 	}
 	if h.Manifests > 0 {
-		if s.Status, s.From, s.To = StatusComplete, &h.From, &h.To; len(h.Missing) > 0 {
+		s.Status, s.From, s.To = StatusComplete, &h.From, &h.To
+		if len(h.Missing) > 0 {
 			s.Status = StatusPartial
 		}
 	}

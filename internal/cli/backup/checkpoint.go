@@ -135,7 +135,8 @@ func (w *writer) visitAll(ctx context.Context, v *survey, outcomes map[string]*o
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(outcomes)), func(name string) bool { return outcomes[name].visited || !selected(name) })
 	err := forEachUntil(ctx, len(names), streamsMax, func(ctx context.Context, i int) error {
 		o := outcomes[names[i]]
-		if w.visit(ctx, names[i], v.streams[names[i]], o); errors.As(o.err, new(targetError)) {
+		w.visit(ctx, names[i], v.streams[names[i]], o)
+		if errors.As(o.err, new(targetError)) {
 			return o.err
 		}
 		w.readPurges(ctx, o)
@@ -143,10 +144,12 @@ func (w *writer) visitAll(ctx context.Context, v *survey, outcomes map[string]*o
 	})
 	for _, name := range names {
 		o := outcomes[name]
-		if o.visited = true; o.track != nil {
+		o.visited = true
+		if o.track != nil {
 			w.tracks[name] = o.track
 		}
-		if w.delayed[name] = o.retry; o.retry == nil {
+		w.delayed[name] = o.retry
+		if o.retry == nil {
 			delete(w.delayed, name)
 		}
 	}
@@ -160,7 +163,8 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	switch h := w.head; {
 	case !h.Follow:
 	case info.Config.Retention != api.LimitsRetention: // It may hold workers' results, so read its state after the positions.
-		if info, o.err = w.source.info(ctx, name); o.err != nil {
+		info, o.err = w.source.info(ctx, name)
+		if o.err != nil {
 			return
 		}
 	case o.track == nil && !h.To.IsZero() && info.Created.After(w.surveyed) && hasIncrements(&info.Config):
@@ -171,7 +175,8 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	}
 	old := o.track
 	if old != nil {
-		if o.changes, o.err = w.advance(ctx, old, info, o.positions); o.err == nil {
+		o.changes, o.err = w.advance(ctx, old, info, o.positions)
+		if o.err == nil {
 			o.config, old.messages, old.bytes = old.edited(info), info.State.Msgs, info.State.Bytes
 		}
 		if !errors.As(o.err, new(breakError)) {
@@ -193,7 +198,8 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	began := time.Now()
 	t, err := w.copyWithRetries(ctx, name, o.positions)
 	// A follower learns of a deletion from the next survey, which also shows whether it is still the same cluster.
-	if o.err, o.gone = err, isNotFound(err) && !w.head.Follow && len(w.head.Selection) == 0; err != nil {
+	o.err, o.gone = err, isNotFound(err) && !w.head.Follow && len(w.head.Selection) == 0
+	if err != nil {
 		o.retry = &delay{time.Now().Add(min(4*time.Since(began), copyDelayMax)), err}
 		return
 	}
@@ -240,7 +246,8 @@ func (w *writer) describe(v *survey, outcomes map[string]*outcome) (m *manifest,
 			m.Gaps = append(m.Gaps, *o.gap)
 		}
 		if u := o.ending; u != nil {
-			if m.Streams = append(m.Streams, *u); u.Changes != nil {
+			m.Streams = append(m.Streams, *u)
+			if u.Changes != nil {
 				h.Bytes += u.Changes.Size
 			}
 		}
@@ -268,7 +275,8 @@ func (w *writer) describe(v *survey, outcomes map[string]*outcome) (m *manifest,
 		}
 	}
 	if h.From.IsZero() {
-		if h.From = newest; !w.previous.IsZero() {
+		h.From = newest
+		if !w.previous.IsZero() {
 			m.Gaps = append(m.Gaps, Gap{From: w.previous, To: newest, Reason: w.reason})
 		}
 	}

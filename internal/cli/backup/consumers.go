@@ -44,7 +44,8 @@ func (s source) positions(ctx context.Context, info *api.StreamInfo) (*positions
 				p.consumers[c.Config.Durable] = c
 			}
 		}
-		if offset, total = offset+len(page.Consumers), page.Total; len(page.Consumers) == 0 {
+		offset, total = offset+len(page.Consumers), page.Total
+		if len(page.Consumers) == 0 {
 			break
 		}
 	}

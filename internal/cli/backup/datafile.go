@@ -148,7 +148,8 @@ type visitor struct {
 func (v *visitor) Lineage(l *api.Lineage) { v.lineage = *l }
 
 func (v *visitor) Message(m *storage.Message) error {
-	if v.messages++; v.message != nil && (v.omitted == nil || !v.omitted(m.Seq)) {
+	v.messages++
+	if v.message != nil && (v.omitted == nil || !v.omitted(m.Seq)) {
 		v.err = v.message(m)
 	}
 	return v.err
@@ -185,7 +186,8 @@ func (s *Store) readFile(ctx context.Context, f *file, stream string, v *visitor
 	source := &stickyReader{ctx: ctx, from: io.TeeReader(r, d)}
 	var invalid error
 	if v != nil {
-		if invalid = s.decode(bufio.NewReader(source), f, stream, v); v.err != nil {
+		invalid = s.decode(bufio.NewReader(source), f, stream, v)
+		if v.err != nil {
 			return v.err
 		}
 	}

@@ -166,7 +166,8 @@ func TestRestoreBesideAFollowerLeavesNoGap(t *testing.T) {
 	w, step := r.follow()
 	r.ok(r.restore(RestoreOptions{As: "C", Bump: DefaultBump}))
 	at := r.now()
-	if step(); w.head.GapCount > 0 {
+	step()
+	if w.head.GapCount > 0 {
 		t.Error(w.head.Gaps)
 	}
 	r.ok(r.restore(RestoreOptions{To: at, As: "D"}))
@@ -273,7 +274,8 @@ func TestErasedValuesLeaveNoGap(t *testing.T) {
 				r.expect(before, saved)
 				r.expect(during, "")
 				r.noted("lacks 1 message")
-				if r.expect(time.Time{}, r.dump("B")); strings.Contains(r.notes, "lacks") {
+				r.expect(time.Time{}, r.dump("B"))
+				if strings.Contains(r.notes, "lacks") {
 					t.Error(r.notes)
 				}
 			})
@@ -447,7 +449,8 @@ func TestPruneDespiteObstacles(t *testing.T) {
 	}
 	full := &Store{Target: &failingTarget{r.store.Target, 0}}
 	pruned, err := full.Prune(r.ctx, time.Now().Add(time.Hour), 0, false)
-	if r.fails(err, ids[1]); len(pruned) != 2 || pruned[0].ID != ids[0] || pruned[1].ID != ids[2] {
+	r.fails(err, ids[1])
+	if len(pruned) != 2 || pruned[0].ID != ids[0] || pruned[1].ID != ids[2] {
 		t.Fatalf("pruned %v", pruned)
 	}
 	if left := r.files(); len(left) != len(stray)+2*3 {

@@ -127,7 +127,8 @@ func (f *Follower) refresh(ctx context.Context) (latest time.Time, err error) {
 		if !slices.Equal(h.Selection, f.Selection) || h.Problem != "" || f.owner != (Owner{}) && h.Owner != (Owner{}) && h.Owner != f.owner {
 			continue
 		}
-		if f.noteComplete(h.Complete); h.Follow {
+		f.noteComplete(h.Complete)
+		if h.Follow {
 			latest = later(latest, h.To)
 		}
 	}

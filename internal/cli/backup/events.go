@@ -44,7 +44,8 @@ func (w *writer) endBeforeEdit(ctx context.Context, t *track) {
 	u := &update{Name: t.base.Config.Name, Until: events[i].Before()}
 	if t.out != nil {
 		err := t.archive.Close()
-		if t.out.Last = t.last; err == nil {
+		t.out.Last = t.last
+		if err == nil {
 			u.Changes, err = w.commitFile(ctx, t)
 		}
 		if err != nil {
@@ -83,7 +84,8 @@ func (o *RestoreOptions) notePurges(c *catalog, points []*point) {
 		var moments []time.Time
 		oldest := p.asOf
 		for _, h := range heads {
-			if moments = append(moments, h.Purges[p.name]...); h.Streams[p.name] > 0 && h.From.Before(oldest) {
+			moments = append(moments, h.Purges[p.name]...)
+			if h.Streams[p.name] > 0 && h.From.Before(oldest) {
 				oldest = h.From
 			}
 		}

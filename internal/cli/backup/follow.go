@@ -136,7 +136,8 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	var next *writer
 	copied, audit, keeper := make(chan error, 1), &audit{f: f}, &keeper{f: f}
 	defer func() {
-		if cancel(); next != nil {
+		cancel()
+		if next != nil {
 			<-copied //nolint:errcheck // The copy was canceled.
 			next.close()
 		}
@@ -153,7 +154,8 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 		var successor *writer
 		select {
 		case err := <-copied:
-			if successor, next = next, nil; err != nil {
+			successor, next = next, nil
+			if err != nil {
 				f.Notify(fmt.Sprintf("the periodic full copy failed, will retry: %v", err))
 				successor.close()
 				successor, fullAfter = nil, time.Now().Add(min(f.FullInterval, 5*time.Minute))
@@ -245,7 +247,8 @@ func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if f.gaps.Add(int64(w.head.GapCount - gaps)); len(failures) > 0 {
+	f.gaps.Add(int64(w.head.GapCount - gaps))
+	if len(failures) > 0 {
 		return failures[0], nil
 	}
 	f.noteComplete(began)
@@ -315,7 +318,8 @@ func (w *writer) resume(ctx context.Context, c *catalog, h *head, v *survey) err
 			return err
 		}
 		state, err := local.replay(ctx, at, true)
-		if release(); err != nil {
+		release()
+		if err != nil {
 			return err
 		}
 		tracks[name] = &track{base: s.base, config: s.configAt(time.Time{}), announced: true, through: s.through, last: s.last, lastTime: state.lastTime, model: state.model}
@@ -323,14 +327,16 @@ func (w *writer) resume(ctx context.Context, c *catalog, h *head, v *survey) err
 			tracks[name].consumers = noConsumers
 		}
 	}
-	if w.tracks = tracks; !w.owns(v) {
+	w.tracks = tracks
+	if !w.owns(v) {
 		clear(w.tracks)
 		return errOwnerChanged
 	}
 	w.head.Parent, w.chain, w.surveyed = &parent{h.ID, h.Manifests}, line.files, h.To
 	w.head.From, w.head.To, w.head.Idle, w.head.Complete = h.From, h.To, h.Idle, h.Complete
 	maps.Copy(w.head.Streams, h.Streams)
-	if w.head.Histories = h.Histories; h.Histories == nil {
+	w.head.Histories = h.Histories
+	if h.Histories == nil {
 		w.head.Histories = line.ends()
 	}
 	return nil

@@ -39,7 +39,8 @@ const (
 func (all historyEnds) add(name string, e historyEnd, diverged bool) {
 	list := all[name]
 	if n := len(list) - 1; n >= 0 {
-		if list[n].Abandoned = diverged; list[n].Revision == 0 || list[n].ID == e.ID && !diverged {
+		list[n].Abandoned = diverged
+		if list[n].Revision == 0 || list[n].ID == e.ID && !diverged {
 			list = list[:n]
 		}
 	}
@@ -148,7 +149,8 @@ func (s *Store) describe(c *catalog, name string, e, latest savedHistory) Earlie
 	if len(c.of(e.head.Owner).heads) < len(c.heads) {
 		args = append(args, "--from", e.head.Owner.String())
 	}
-	if args = append(args, "--backup", e.head.ID); e.head.Follow {
+	args = append(args, "--backup", e.head.ID)
+	if e.head.Follow {
 		args = append(args, "--to-time", Timestamp(e.To))
 	}
 	if !kv.ValidBucket(short) {

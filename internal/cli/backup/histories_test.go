@@ -61,7 +61,8 @@ func TestEarlierHistories(t *testing.T) {
 			r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
 			r.bucket("B", 1)
 			save()
-			if save(); strings.HasPrefix(kind, "released") {
+			save()
+			if strings.HasPrefix(kind, "released") {
 				r.asReleased()
 			}
 			var listed []EarlierHistory
@@ -78,7 +79,8 @@ func TestEarlierHistories(t *testing.T) {
 			if i := slices.Index(words, "--to-time"); i >= 0 {
 				o.To = must(time.Parse(time.RFC3339Nano, words[i+1]))
 			}
-			if r.ok(r.restore(o)); r.dump("B") != want || r.notes != "" {
+			r.ok(r.restore(o))
+			if r.dump("B") != want || r.notes != "" {
 				t.Fatalf("%s restored %q, and said %q", listed[0].Command, r.dump("B"), r.notes)
 			}
 		})
@@ -134,10 +136,12 @@ func TestRestoredSourcesContinue(t *testing.T) {
 				o.To, o.Streams = r.now(), []string{"KV_B"}
 				copied("later")
 			}
-			if save(); kind == "released" {
+			save()
+			if kind == "released" {
 				r.asReleased()
 			}
-			if r.ok(r.js.DeleteKeyValue(r.ctx, "B")); o.Streams == nil {
+			r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
+			if o.Streams == nil {
 				r.ok(r.js.DeleteKeyValue(r.ctx, "A"))
 			}
 			if o.ReplaceEmpty {
@@ -166,7 +170,8 @@ func TestResumeAtOverwrittenRevision(t *testing.T) {
 			track.lastTime = 0 // The change log may still have the revision.
 			track.model.entries[0].time += uint32(gaps)
 			must(b.PutString(r.ctx, "k", "2"))
-			if step(); w.head.GapCount != gaps {
+			step()
+			if w.head.GapCount != gaps {
 				t.Fatalf("gaps: %v", w.head.Gaps)
 			}
 			r.expect(time.Time{}, r.dump("B"))

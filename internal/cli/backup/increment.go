@@ -88,7 +88,8 @@ func (w *writer) catchUp(ctx context.Context, t *track, info *api.StreamInfo) er
 		if !errors.Is(err, errInterrupted) {
 			return err
 		}
-		if t.stopTail(); restarted {
+		t.stopTail()
+		if restarted {
 			return err
 		}
 	}
@@ -125,7 +126,8 @@ func (w *writer) readRevisions(ctx context.Context, t *track, last uint64) error
 		}
 		t.out.Messages++
 		t.out.noteTime(m.Time)
-		if t.last, t.lastTime = m.Seq, m.Time; t.model.apply(m) {
+		t.last, t.lastTime = m.Seq, m.Time
+		if t.model.apply(m) {
 			continue
 		}
 		// The removal event of a wildcard rollup is the first event after its message.
@@ -179,7 +181,8 @@ func (w *writer) readRemovals(ctx context.Context, t *track, info *api.StreamInf
 // appendRemovals applies the received removals in order while due accepts them, and returns their number.
 func (w *writer) appendRemovals(t *track, due func(*api.Removal) bool) (n int, err error) {
 	for r := t.tail.takeRemoval(due); r != nil; r = t.tail.takeRemoval(due) {
-		if n++; !t.model.purge(r) {
+		n++
+		if !t.model.purge(r) {
 			continue
 		}
 		if err := w.openIncrement(t); err != nil {

@@ -18,7 +18,8 @@ import (
 
 // keys returns the values of bucket B in the backup.
 func (r *rig) keys(q KeysQuery) (map[string]string, error) {
-	if q.Live, q.Filter = must(natskv.Open(r.ctx, r.js, "B")), ">"; q.Notify == nil {
+	q.Live, q.Filter = must(natskv.Open(r.ctx, r.js, "B")), ">"
+	if q.Notify == nil {
 		q.Notify = quiet
 	}
 	found, err := r.store.ReadKeys(r.ctx, r.session, q)

@@ -180,7 +180,8 @@ func (m *model) remove(i int32) {
 	if r.first == i {
 		r.first = e.next
 	}
-	if r.count--; r.count == 0 {
+	r.count--
+	if r.count == 0 {
 		delete(m.subjects, e.subject)
 	} else {
 		m.subjects[e.subject] = r

@@ -272,7 +272,8 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	case p.To.IsZero(), !h.Follow, !hasIncrements(&s.Config) && !p.To.After(h.To):
 		// There are only full copies, so use the newest one before the requested time.
 	default:
-		if p.exact = true; p.To.After(h.To) {
+		p.exact = true
+		if p.To.After(h.To) {
 			if next = p.nextBackup; next.IsZero() {
 				uncovered = fmt.Sprintf("%s is after the end of the backup of %s; if a follower is running, try again when it has saved the latest changes",
 					Timestamp(p.To), kv.Label(name))

@@ -139,7 +139,8 @@ func (c *catalog) series() (all [][]*head) {
 // chain returns a backup and those of its ancestors that are readable.
 func (c *catalog) chain(h *head) (chain []*head) {
 	for h != nil && !slices.Contains(chain, h) {
-		if chain = append(chain, h); h.Parent == nil {
+		chain = append(chain, h)
+		if h.Parent == nil {
 			break
 		}
 		h = c.find(h.Parent.ID)
@@ -176,7 +177,8 @@ func (p *pruner) keepIntact(ctx context.Context, s *Store, heads []*head, all *R
 				return err
 			}
 		}
-		if all.Damage = append(all.Damage, r.Damage...); len(r.Damage) == 0 {
+		all.Damage = append(all.Damage, r.Damage...)
+		if len(r.Damage) == 0 {
 			return nil
 		}
 	}

@@ -119,12 +119,14 @@ func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, e
 
 // loadFull returns the visitor for the messages of a full copy, or nil if they are not needed.
 func (st *state) loadFull(f *file) func(*storage.Message) error {
-	if st.last = f.Last; st.model == nil {
+	st.last = f.Last
+	if st.model == nil {
 		return nil
 	}
 	st.model.entries = make([]entry, 0, min(f.Messages+f.Messages/2+128, 1<<24))
 	return func(m *storage.Message) error {
-		if st.model.load(m); m.Seq == f.Last {
+		st.model.load(m)
+		if m.Seq == f.Last {
 			st.lastTime = m.Time
 		}
 		return nil
@@ -143,7 +145,8 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 				st.blanks[e.Seqs.First()] = true
 				continue
 			}
-			if next = e.Seqs.Last() + 1; p.includes(e.Until) {
+			next = e.Seqs.Last() + 1
+			if p.includes(e.Until) {
 				st.last, st.lastTime = e.Seqs.Last(), 0
 			} else if e.Seqs.First() == st.last+1 {
 				st.unknown += e.Seqs.Last() + 1 - e.Seqs.First()
@@ -156,11 +159,14 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 		}
 	}
 	visit = func(m *storage.Message) error {
-		if skipTo(m.Seq); m.Seq != next {
+		skipTo(m.Seq)
+		if m.Seq != next {
 			return damaged(f.Name, "invalid: revision %d does not continue revision %d", m.Seq, next-1)
 		}
-		if next++; p.includes(m.Time) && p.reaches(m.Seq) && (p.upTo == 0 || m.Seq <= p.upTo) {
-			if st.model.apply(m); len(p.segment.Config.Sources) > 0 {
+		next++
+		if p.includes(m.Time) && p.reaches(m.Seq) && (p.upTo == 0 || m.Seq <= p.upTo) {
+			st.model.apply(m)
+			if len(p.segment.Config.Sources) > 0 {
 				st.sources.copied(f, m)
 			}
 			st.last, st.lastTime = m.Seq, m.Time

@@ -118,7 +118,8 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 			}
 			return done, e
 		}
-		if done = append(done, r); len(j.config.Sources) > 0 {
+		done = append(done, r)
+		if len(j.config.Sources) > 0 {
 			if info, err := server.info(ctx, j.config.Name); err == nil && info.History.OrFirst(info.Created).Cause != api.CauseRestore {
 				o.warnOfSources(j, "until they are upgraded, the servers ignore")
 			}
@@ -223,7 +224,8 @@ func (s *Store) choosePoints(ctx context.Context, all *catalog, o *RestoreOption
 // newJob adapts a stream's configuration and checks that its name is free. It returns nil for a stream to skip.
 func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*job, error) {
 	j := &job{point: p, config: *p.segment.configAt(p.cutoff)}
-	if j.config.Replicas = cmp.Or(o.Replicas, j.config.Replicas); o.NoPlacement {
+	j.config.Replicas = cmp.Or(o.Replicas, j.config.Replicas)
+	if o.NoPlacement {
 		j.config.Placement = nil
 	}
 	if o.As != "" {
@@ -291,7 +293,8 @@ func (s *Store) load(ctx context.Context, j *job, c *catalog, o *RestoreOptions)
 	if err != nil {
 		return err
 	}
-	if j.consumers, j.last, j.all = st.consumers, st.last, st.model == nil; !j.all {
+	j.consumers, j.last, j.all = st.consumers, st.last, st.model == nil
+	if !j.all {
 		j.revisions, j.erased = st.revisions(j.asOf)
 	}
 	j.lineage = api.Lineage{History: j.segment.history(), Revision: st.last, Sources: st.sources.positions}

@@ -150,7 +150,8 @@ func s3Transport(secure bool, caBundle string) (*http.Transport, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read the AWS CA bundle: %w", err)
 		}
-		if transport.TLSClientConfig.RootCAs = x509.NewCertPool(); !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
+		transport.TLSClientConfig.RootCAs = x509.NewCertPool()
+		if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
 			return nil, fmt.Errorf("the AWS CA bundle %s contains no certificate", caBundle)
 		}
 	}

@@ -82,11 +82,13 @@ func (s source) survey(ctx context.Context, selection []string) (*survey, error)
 		if err != nil {
 			return nil, err
 		}
-		if v.owner = page.owner(); offset == 0 && !page.Origin.Time.IsZero() {
+		v.owner = page.owner()
+		if offset == 0 && !page.Origin.Time.IsZero() {
 			began = page.Origin.Time
 		}
 		for _, name := range page.Missing {
-			if seen[name] = true; selects(selection, name) {
+			seen[name] = true
+			if selects(selection, name) {
 				v.streams[name] = nil
 			}
 		}
@@ -96,15 +98,18 @@ func (s source) survey(ctx context.Context, selection []string) (*survey, error)
 			}
 			name := info.Config.Name
 			v.created[name] = info.Created
-			if seen[name] = true; !selects(selection, name) || info.Config.Restoring() {
+			seen[name] = true
+			if !selects(selection, name) || info.Config.Restoring() {
 				continue
 			}
-			if v.streams[name] = info; info.Cluster != nil && info.Cluster.Leader == "" {
+			v.streams[name] = info
+			if info.Cluster != nil && info.Cluster.Leader == "" {
 				v.streams[name] = nil // A replica without a leader may be stale.
 			}
 		}
 		n := len(page.Streams) + len(page.Missing)
-		if offset += n; total >= 0 && page.Total != total || len(seen) != offset || n == 0 && offset != page.Total {
+		offset += n
+		if total >= 0 && page.Total != total || len(seen) != offset || n == 0 && offset != page.Total {
 			return nil, errors.New("list streams: the list changed while it was read")
 		}
 		total = page.Total

@@ -55,7 +55,8 @@ func (r *sourceReplay) copied(f *file, m *storage.Message) {
 
 // finish ends a file. whole is true if all of its messages precede the restore point.
 func (r *sourceReplay) finish(f *file, whole bool) {
-	if r.unknown = len(f.Sources) == 0; whole {
+	r.unknown = len(f.Sources) == 0
+	if whole {
 		maps.Copy(r.positions, f.Sources)
 	}
 }

@@ -59,7 +59,8 @@ func (s *Store) timeline(ctx context.Context, c *catalog, h *head) (*timeline, e
 		if err := cmp.Or(errs...); err != nil {
 			return nil, err
 		}
-		if all = append(manifests, all...); h.Parent == nil {
+		all = append(manifests, all...)
+		if h.Parent == nil {
 			break
 		}
 		if depth > len(c.heads) {

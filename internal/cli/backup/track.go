@@ -96,7 +96,8 @@ func (t *track) stopTail() {
 }
 
 func (t *track) close() {
-	if t.stopTail(); t.out != nil {
+	t.stopTail()
+	if t.out != nil {
 		t.out.upload.discard()
 		t.out, t.archive = nil, nil
 	}
@@ -194,7 +195,8 @@ func (w *writer) commitFile(ctx context.Context, t *track) (*file, error) {
 	w.uncommitted.add(t.out.Name)
 	f, err := t.out.commit(ctx)
 	t.out.upload.discard()
-	if t.out, t.archive = nil, nil; err != nil {
+	t.out, t.archive = nil, nil
+	if err != nil {
 		return nil, targetError{err}
 	}
 	return f, nil

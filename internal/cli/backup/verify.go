@@ -55,7 +55,8 @@ func (s *Store) Verify(ctx context.Context) (*Report, error) {
 			r.Incomplete = append(r.Incomplete, h.ID)
 			continue
 		}
-		if r.Backups, r.Gaps = r.Backups+1, r.Gaps+h.GapCount; len(h.Missing) > 0 {
+		r.Backups, r.Gaps = r.Backups+1, r.Gaps+h.GapCount
+		if len(h.Missing) > 0 {
 			r.Partial = append(r.Partial, h.ID)
 		}
 		if err := s.verify(ctx, c, h, r); err != nil {
@@ -94,7 +95,8 @@ func (s *Store) verify(ctx context.Context, c *catalog, h *head, r *Report) erro
 	results := make([]error, len(files))
 	sealed := func(f *file) bool { return f.Encrypted && len(s.identities) == 0 }
 	for _, f := range files {
-		if r.Bytes += f.Size; sealed(f.file) {
+		r.Bytes += f.Size
+		if sealed(f.file) {
 			r.Undecrypted++
 		}
 	}

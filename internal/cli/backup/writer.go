@@ -177,7 +177,8 @@ func (w *writer) commit(ctx context.Context, m *manifest) error {
 		h.GapCount, h.Gaps = h.GapCount+len(m.Gaps), append(h.Gaps, m.Gaps...)
 		h.Gaps = h.Gaps[max(0, len(h.Gaps)-gapsKept):]
 	}
-	if h.To = later(h.From, m.Time); len(m.Missing) == 0 {
+	h.To = later(h.From, m.Time)
+	if len(m.Missing) == 0 {
 		h.Complete = m.Time
 	}
 	if s := &w.saved; idle && time.Since(s.at) < min(s.idleMax, s.at.Sub(s.changed)) {

@@ -64,7 +64,8 @@ func (v *View) visibleTo(account string) *View {
 
 // setHealth sets the server's health from its report, leaving out the parts about accounts that are not visible.
 func (s *Server) setHealth(h *monitor.Healthz, visible func(account string) bool) {
-	if s.health = h; h == nil {
+	s.health = h
+	if h == nil {
 		return
 	}
 	s.Unhealthy = h.Error

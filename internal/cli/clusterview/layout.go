@@ -108,7 +108,8 @@ func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time
 		case err != nil:
 			// Tolerate one failure, which may be due to an election. Before retrying, reconnect if the client is
 			// connected to the removed server, because that server never answers.
-			if failures++; failures > 1 {
+			failures++
+			if failures > 1 {
 				return d, err
 			}
 			if c.Conn.ConnectedServerName() == name && len(c.Conn.Servers()) > 1 {

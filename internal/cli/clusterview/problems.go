@@ -71,7 +71,8 @@ func (v *View) Problems(want Expectations) []Problem {
 			add(Warning, "%s", s.removalAdvice())
 			continue
 		}
-		if named[s.Name]++; named[s.Name] == 2 {
+		named[s.Name]++
+		if named[s.Name] == 2 {
 			add(Warning, "several servers are named %s, and only one can be a member: check /healthz on each before you stop one, because buckets may need both", s.Name)
 		}
 		switch {

@@ -89,7 +89,8 @@ func (c Client) moveReplica(ctx context.Context, m placement.Move) error {
 		}
 		l, err := c.layout(ctx)
 		if err != nil {
-			if failures++; failures >= layoutFailuresMax {
+			failures++
+			if failures >= layoutFailuresMax {
 				return err
 			}
 			continue

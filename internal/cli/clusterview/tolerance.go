@@ -29,7 +29,8 @@ func (v *View) Tolerance() *Tolerance {
 	var first *Group
 	for _, g := range v.Groups {
 		if n := tolerated(g.Replicas); n > 0 && n < t.ServerFailures && g.Lost == "" {
-			if t.Streams++; first == nil {
+			t.Streams++
+			if first == nil {
 				first, t.StreamFailures = g, n
 			}
 		}

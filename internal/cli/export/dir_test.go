@@ -48,7 +48,8 @@ func (s *site) must(err error) {
 func (s *site) deliver(tree archive.Tree, wantChanged bool) {
 	s.t.Helper()
 	changed, err := s.Replace(&Content{Tree: tree})
-	if s.must(err); changed != wantChanged {
+	s.must(err)
+	if changed != wantChanged {
 		s.t.Errorf("changed is %t", changed)
 	}
 	s.expect(tree)
@@ -58,11 +59,13 @@ func (s *site) deliver(tree archive.Tree, wantChanged bool) {
 func (s *site) expect(tree archive.Tree) {
 	s.t.Helper()
 	got, err := archive.Load(s.Path)
-	if s.must(err); !maps.EqualFunc(got, tree, archive.Entry.Equal) {
+	s.must(err)
+	if !maps.EqualFunc(got, tree, archive.Entry.Equal) {
 		s.t.Errorf("the directory has %v, want %v", got, tree)
 	}
 	beside, err := filepath.Glob(filepath.Join(filepath.Dir(s.Path), ".*"))
-	if s.must(err); len(beside) > 1 {
+	s.must(err)
+	if len(beside) > 1 {
 		s.t.Errorf("beside the directory are %q", beside)
 	}
 }
@@ -152,7 +155,8 @@ func TestEntriesGetTheAccessOfTheirDirectory(t *testing.T) {
 		s.deliver(tree, false)
 		for i, name := range []string{".", "d", "d/f", "x"} {
 			info, err := os.Stat(filepath.Join(s.Path, name))
-			if s.must(err); info.Mode().Perm() != want[i] {
+			s.must(err)
+			if info.Mode().Perm() != want[i] {
 				t.Errorf("%s has mode %s, want %s", name, info.Mode(), want[i])
 			}
 		}

@@ -92,7 +92,8 @@ func (s *site) merges(tree, want string) {
 	s.t.Helper()
 	before := s.listing(s.Path)
 	changed, err := s.Replace(parseTree(tree))
-	if s.must(err); changed != (before != want) {
+	s.must(err)
+	if changed != (before != want) {
 		s.t.Errorf("changed is %t from %q to %q", changed, before, want)
 	}
 	s.has(want)
@@ -317,7 +318,8 @@ func TestAnySequenceOfTreesAndReverts(t *testing.T) {
 		t.Run(fmt.Sprint("in place: ", inPlace), func(t *testing.T) {
 			s, random := newInPlaceSite(t, ""), rand.New(rand.NewPCG(3, 4))
 			other, rounds := archive.Tree{}, effort.Pick(4, 40)
-			if s.InPlace = inPlace; inPlace {
+			s.InPlace = inPlace
+			if inPlace {
 				s.add("other=mine")
 				other, rounds = treeOf("mine", "other"), 5*rounds
 			}
@@ -378,7 +380,8 @@ func TestFingerprintCoversOnlyTheExportsFiles(t *testing.T) {
 		entries string
 		same    bool
 	}{{"other=1 d/other=1", true}, {"d/b=2", false}, {"d/b=1", true}} {
-		if s.add(step.entries); (s.Fingerprint(c) == installed) != step.same {
+		s.add(step.entries)
+		if (s.Fingerprint(c) == installed) != step.same {
 			t.Errorf("after %s, want equal fingerprints: %t", step.entries, step.same)
 		}
 	}

@@ -192,11 +192,13 @@ func (r *Renderer) renderFlat(c *Content, keys keyfile.Keys) (err error) {
 		if other, taken := origins[name]; taken {
 			return fmt.Errorf("keys %s and %s would both become the variable %s: rename one of them", other, key, name)
 		}
-		if origins[name] = key; !r.Format.Holds(name, value) {
+		origins[name] = key
+		if !r.Format.Holds(name, value) {
 			c.Omitted = append(c.Omitted, strconv.Quote(key))
 			continue
 		}
-		if written[name] = value; !kv.ValidKey(name) {
+		written[name] = value
+		if !kv.ValidKey(name) {
 			nonstandard = append(nonstandard, strconv.Quote(key))
 		}
 		if r.Format == keyfile.Env && !shellName.MatchString(name) {

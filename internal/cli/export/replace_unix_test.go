@@ -13,7 +13,8 @@ import (
 
 func TestReplaceKeepsGroup(t *testing.T) {
 	groups, _ := os.Getgroups()
-	if groups = slices.DeleteFunc(groups, func(g int) bool { return g == os.Getegid() }); os.Geteuid() == 0 {
+	groups = slices.DeleteFunc(groups, func(g int) bool { return g == os.Getegid() })
+	if os.Geteuid() == 0 {
 		groups = []int{33}
 	}
 	if len(groups) == 0 {

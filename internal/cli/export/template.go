@@ -133,7 +133,8 @@ func withoutNulls(value any) any {
 	switch v := value.(type) {
 	case map[string]any:
 		for name, member := range v { // order: the members are independent
-			if v[name] = withoutNulls(member); member == nil {
+			v[name] = withoutNulls(member)
+			if member == nil {
 				delete(v, name)
 			}
 		}

@@ -186,14 +186,16 @@ func TestLateWriteDoesNotReplaceALaterReport(t *testing.T) {
 		})
 	}
 	n, _, err := sent.Pending()
-	if s.must(err); n < 6 {
+	s.must(err)
+	if n < 6 {
 		t.Fatalf("saw only %d writes", n)
 	}
 	for range n {
 		m, err := sent.NextMsg(wait.Timeout)
 		s.must(err)
 		reply, err := s.Conn.RequestMsg(&nats.Msg{Subject: m.Subject, Header: m.Header, Data: m.Data}, wait.Timeout)
-		if s.must(err); !strings.Contains(string(reply.Data), "wrong last sequence") {
+		s.must(err)
+		if !strings.Contains(string(reply.Data), "wrong last sequence") {
 			t.Fatalf("a late copy of %s got %s", m.Data, reply.Data)
 		}
 	}

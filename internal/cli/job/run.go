@@ -85,7 +85,8 @@ type run struct {
 func (r *run) forward(sig os.Signal) {
 	r.job.Forward(sig)
 	if slices.Contains(child.StopSignals, sig) {
-		if r.interrupted = true; r.exited == nil {
+		r.interrupted = true
+		if r.exited == nil {
 			r.cut = true
 			r.stopAfter(strayGrace)
 		}
@@ -95,7 +96,8 @@ func (r *run) forward(sig os.Signal) {
 func (r *run) commandExited() {
 	r.exited = nil
 	// A command may handle a signal and still finish its work, as a shell or a database client does with Ctrl-C.
-	if r.code, r.err = r.job.Result(); r.err == nil && !r.job.Signaled() && (r.code == 0 || !r.interrupted) {
+	r.code, r.err = r.job.Result()
+	if r.err == nil && !r.job.Signaled() && (r.code == 0 || !r.interrupted) {
 		r.stopAfter(r.linger)
 		return
 	}

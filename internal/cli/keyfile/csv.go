@@ -162,7 +162,8 @@ func (f *File) readRow(header, r row) {
 		return
 	}
 	if encodingColumn >= 0 { // cleat wrote the file, and has escaped cells that look like formulas.
-		if key = unmarkFormula(key); r.cell(header.column("length")) != strconv.Itoa(len(value)) {
+		key = unmarkFormula(key)
+		if r.cell(header.column("length")) != strconv.Itoa(len(value)) {
 			value = unmarkFormula(value)
 		}
 	}

@@ -50,7 +50,8 @@ func (f *File) readEnv(text string) error {
 		}
 		key := m[1]
 		raw, after, problem := cutEnvValue(rest[len(m[0]):])
-		if rest = after; problem != "" {
+		rest = after
+		if problem != "" {
 			f.refuse(line, "the value of %s %s", key, problem)
 			continue
 		}

@@ -55,7 +55,8 @@ func (f *File) readINI(text string) {
 		case header != nil:
 			section, last = strings.TrimSpace(header[1]), nil
 		default:
-			if last, keyIndent = nil, indent; f.readINIKey(line, section, statement) {
+			last, keyIndent = nil, indent
+			if f.readINIKey(line, section, statement) {
 				last = &f.doc().entries[len(f.doc().entries)-1]
 			}
 		}

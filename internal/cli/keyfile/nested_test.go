@@ -81,7 +81,8 @@ func TestNestedRoundTrip(t *testing.T) {
 				continue // The YAML library cannot read some of its own block scalars.
 			}
 			out, err := renest(string(in), format, format, "")
-			if compared++; err == nil {
+			compared++
+			if err == nil {
 				err = codec.unmarshal([]byte(out), &got)
 			}
 			if err != nil || !reflect.DeepEqual(got, want) {

@@ -31,7 +31,8 @@ func (f *File) readProperties(text string) error {
 		var statement strings.Builder
 		for (len(part)-len(strings.TrimRight(part, `\`)))%2 == 1 { // An odd number of backslashes continues the line.
 			statement.WriteString(part[:len(part)-1])
-			if part = ""; i+1 < len(lines) {
+			part = ""
+			if i+1 < len(lines) {
 				i++
 				part = strings.TrimLeft(lines[i], " \t\f")
 			}

@@ -25,7 +25,8 @@ func (p *KeyPolicy) Type() string   { return "rename|skip" }
 
 // Set accepts the name of a policy.
 func (p *KeyPolicy) Set(name string) error {
-	if *p = KeyPolicy(name); *p != Skip && *p != Rename {
+	*p = KeyPolicy(name)
+	if *p != Skip && *p != Rename {
 		return errors.New("use rename or skip")
 	}
 	return nil

@@ -71,14 +71,16 @@ func scalar(k kind, text string, format Format) *node {
 			return scalar(kindString, text, format)
 		}
 	case kindBlank:
-		if ok, k = text == "", kindNull; format != YAML {
+		ok, k = text == "", kindNull
+		if format != YAML {
 			text = "null"
 		}
 	case kindBoolean:
 		ok, text = yamlKind(text) == kindBoolean, strings.ToLower(text)
 	case kindTime:
 		inYAML, inTOML := yamlKind(text) == kindTime, dateOrTime.MatchString(text) && isTOML("v = "+text)
-		if ok = inYAML || inTOML; format == JSON || format == YAML && !inYAML || format == TOML && !inTOML {
+		ok = inYAML || inTOML
+		if format == JSON || format == YAML && !inYAML || format == TOML && !inTOML {
 			k = kindString
 		}
 	case kindInteger:

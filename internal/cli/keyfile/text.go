@@ -24,7 +24,8 @@ func Decode(data []byte) (string, error) {
 	}
 	n := 0
 	for line := range strings.Lines(text) {
-		if n++; !utf8.ValidString(line) || strings.ContainsRune(line, 0) {
+		n++
+		if !utf8.ValidString(line) || strings.ContainsRune(line, 0) {
 			return "", errorAt(n, "%w", errEncoding)
 		}
 	}

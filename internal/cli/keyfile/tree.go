@@ -92,13 +92,15 @@ func jsonNode(d *json.Decoder, lines *lineCounter) (*yaml.Node, error) {
 	case nil:
 		n.Tag, n.Value = "!!null", "null"
 	case string:
-		if n.Value = t; strings.ContainsRune(t, '\ufffd') {
+		n.Value = t
+		if strings.ContainsRune(t, '\ufffd') {
 			if _, err := JoinSurrogates(lines.text[start:d.InputOffset()]); err != nil {
 				return nil, errorAt(n.Line, "%w", err)
 			}
 		}
 	case json.Delim:
-		if n.Kind, n.Tag = yaml.SequenceNode, "!!seq"; t == '{' {
+		n.Kind, n.Tag = yaml.SequenceNode, "!!seq"
+		if t == '{' {
 			n.Kind, n.Tag = yaml.MappingNode, "!!map"
 		}
 		for d.More() {
@@ -171,7 +173,8 @@ func (f *File) checkProperties(root *yaml.Node) {
 		if n.Kind == yaml.ScalarNode && n.Style&yaml.TaggedStyle == 0 && startsWithTag(n, f.source) {
 			f.refuse(n.Line, "YAML reads ! as a tag: quote a value that starts with !")
 		}
-		if used[n.Alias] = true; n.Kind == yaml.ScalarNode && n.Anchor != "" && n.Style == 0 {
+		used[n.Alias] = true
+		if n.Kind == yaml.ScalarNode && n.Anchor != "" && n.Style == 0 {
 			anchored = append(anchored, n)
 		}
 		for _, child := range n.Content {
@@ -194,7 +197,8 @@ func startsWithTag(n *yaml.Node, lines []string) bool {
 	}
 	column := 0
 	for _, r := range lines[n.Line-1] {
-		if column++; column == n.Column {
+		column++
+		if column == n.Column {
 			return r == '!'
 		}
 	}

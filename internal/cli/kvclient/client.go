@@ -47,7 +47,8 @@ func (c Client) BucketNames(ctx context.Context) ([]string, error) {
 				names = append(names, name)
 			}
 		}
-		if offset += len(page.Streams); offset >= page.Total || len(page.Streams) == 0 {
+		offset += len(page.Streams)
+		if offset >= page.Total || len(page.Streams) == 0 {
 			slices.Sort(names)
 			return names, err
 		}

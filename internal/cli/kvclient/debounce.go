@@ -53,7 +53,8 @@ func (d debouncer[T]) run(ctx context.Context, watch func(context.Context, func(
 			if limit.IsZero() {
 				limit = time.Now().Add(debounceMax * d.quiet)
 			}
-			if pause = 0; acted || !d.promptStart {
+			pause = 0
+			if acted || !d.promptStart {
 				due = time.After(min(d.quiet, time.Until(limit)))
 				continue
 			}
@@ -70,7 +71,8 @@ func (d debouncer[T]) run(ctx context.Context, watch func(context.Context, func(
 			continue
 		}
 		pause = min(max(2*pause, retryPauseMin), retryPauseMax)
-		if due = time.After(pause); err.Error() != failure {
+		due = time.After(pause)
+		if err.Error() != failure {
 			failure = err.Error()
 			d.notify(failure)
 		}

@@ -25,7 +25,8 @@ func TestOnlyTheCapShortensTheDebounce(t *testing.T) {
 			}
 			return nil
 		}, func(value int) error {
-			if log += fmt.Sprint(value, "@", time.Since(start).Seconds(), " "); value == 1 {
+			log += fmt.Sprint(value, "@", time.Since(start).Seconds(), " ")
+			if value == 1 {
 				return errors.New("failed")
 			}
 			return nil

@@ -32,7 +32,8 @@ func (c Client) DeleteKeys(ctx context.Context, b *natskv.Bucket, filter string,
 		if req.Revision != 0 && expected > req.Revision {
 			continue
 		}
-		if marker.Key, revision = key, max(revision, expected); !req.DryRun {
+		marker.Key, revision = key, max(revision, expected)
+		if !req.DryRun {
 			limited, cancel := context.WithTimeout(ctx, c.Timeout)
 			_, err = b.Write(limited, &marker, &expected)
 			cancel()

@@ -97,7 +97,8 @@ func (f *Follower) watch(ctx context.Context, b *natskv.Bucket, changed func(rev
 			if view != nil {
 				keys = view
 			}
-			if last = e.Revision; e.Exists() {
+			last = e.Revision
+			if e.Exists() {
 				keys[e.Key] = version{e.Revision, e.Created.UnixNano()}
 			} else {
 				delete(keys, e.Key)

@@ -161,7 +161,8 @@ func (w *stateWatch) suspect(ctx context.Context, gone []string) error {
 	if w.AcceptHidden {
 		return nil
 	}
-	if w.hidden = append(w.hidden, gone...); w.state.Hidden != "" {
+	w.hidden = append(w.hidden, gone...)
+	if w.state.Hidden != "" {
 		return nil
 	}
 	return w.findHidden(ctx)

@@ -22,7 +22,8 @@ const writersMax = 32
 func (c Client) Entries(ctx context.Context, bucket, pattern string, markers bool) (map[string]jetstream.KeyValueEntry, error) {
 	found := make(map[string]jetstream.KeyValueEntry)
 	err := c.ScanBucket(ctx, bucket, pattern, WatchOptions{}, func(e jetstream.KeyValueEntry) error {
-		if found[e.Key()] = e; !markers && e.Operation() != jetstream.KeyValuePut {
+		found[e.Key()] = e
+		if !markers && e.Operation() != jetstream.KeyValuePut {
 			delete(found, e.Key())
 		}
 		return nil

@@ -51,7 +51,8 @@ func (c Client) NewImport(ctx context.Context, bucket, scope string, entries map
 		p.fence.filters = []string{prune}
 	}
 	p.advance(entries)
-	if p.Changes, p.Leased = PlanImport(entries, wanted, prune); len(p.Changes) == 0 {
+	p.Changes, p.Leased = PlanImport(entries, wanted, prune)
+	if len(p.Changes) == 0 {
 		return p, nil
 	}
 	if err := p.checkInterrupted(entries, wanted); err != nil {

@@ -34,7 +34,8 @@ func (p *Import) applyEach(ctx context.Context, changes []Change) []ChangeResult
 			default:
 				slots <- struct{}{}
 				writers.Go(func() {
-					if results[i].Revision, results[i].Err = p.writer.apply(ctx, &changes[i]); results[i].Unknown() {
+					results[i].Revision, results[i].Err = p.writer.apply(ctx, &changes[i])
+					if results[i].Unknown() {
 						silent.Store(true)
 					}
 					<-slots

@@ -64,7 +64,8 @@ func (f *FileImport) Plan(ctx context.Context) (*Import, error) {
 		wanted, err = f.File.KeepingTypes(leftovers, stored).PlaceShape(f.Prefix, shapes)
 	}
 	if outer != nil && f.Nested {
-		if f.enclosing = outer.Key(); err != nil {
+		f.enclosing = outer.Key()
+		if err != nil {
 			f.SeparateShape(err)
 			return f.Plan(ctx)
 		}

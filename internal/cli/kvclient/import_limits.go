@@ -174,7 +174,8 @@ func (p *Import) space(ctx context.Context, b *natskv.Bucket) (peak space, err e
 				continue
 			}
 			m := change.message()
-			if maps.Copy(m.Header, c.header()); b.Info.Config.Metadata[api.MetadataAudit] == "true" {
+			maps.Copy(m.Header, c.header())
+			if b.Info.Config.Metadata[api.MetadataAudit] == "true" {
 				m.Header.Set(api.HeaderWriter, cmp.Or(writer, strings.Repeat(" ", 128)))
 			}
 			written += recordSize(b, change.Key, m.Size())

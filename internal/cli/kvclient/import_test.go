@@ -44,7 +44,8 @@ func TestImportLimitCountsOnlyChanges(t *testing.T) {
 		plan, err := b.NewImport(b.ctx, "B", ">", entries, wanted, "")
 		b.check(err)
 		_, err = plan.Apply(b.ctx)
-		if b.check(err); (plan.NotAtomic == "") != (changes == 1000) || len(b.current()) != len(wanted) {
+		b.check(err)
+		if (plan.NotAtomic == "") != (changes == 1000) || len(b.current()) != len(wanted) {
 			t.Errorf("%d changes: %q, %d keys", changes, plan.NotAtomic, len(b.current()))
 		}
 	}

@@ -71,7 +71,8 @@ func (c Client) warnOfLifetimes(ctx context.Context, b *natskv.Bucket, puts []ov
 	cfg, warnings := &api.StreamConfig{Metadata: origin.Metadata}, 0
 	for i := range puts {
 		if change := puts[i].lifetimeChange(cfg); change != "" {
-			if warnings++; warnings <= lifetimeWarningsMax {
+			warnings++
+			if warnings <= lifetimeWarningsMax {
 				c.Warn("key " + puts[i].prior.Key + " " + change)
 			}
 		}

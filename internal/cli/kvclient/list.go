@@ -29,7 +29,8 @@ func ListStreams[T any](ctx context.Context, c Client) (streams []T, unavailable
 			}
 		}
 		listed := max(page.Limit, len(page.Streams)+len(page.Missing))
-		if offset += listed; offset >= page.Total || listed == 0 {
+		offset += listed
+		if offset >= page.Total || listed == 0 {
 			return streams, unavailable, nil
 		}
 	}

@@ -101,7 +101,8 @@ func (m *Moment) Set(text string) error {
 	if m.when, err = cli.ParseTime(text); errors.Is(err, cli.ErrTimeForm) {
 		return errors.New("use a revision, or " + cli.TimeForms)
 	}
-	if m.req.Ago = m.when.Ago; !m.when.Time.IsZero() {
+	m.req.Ago = m.when.Ago
+	if !m.when.Time.IsZero() {
 		m.req.Time = new(m.when.At(time.Time{}))
 	}
 	return err

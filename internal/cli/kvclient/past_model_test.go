@@ -86,7 +86,8 @@ func (m *pastModel) commit(keys []string, op kv.Operation) {
 	var ops []natskv.Op
 	for _, key := range keys {
 		ops = append(ops, natskv.Op{Key: key, Operation: op})
-		if delete(m.live, key); op == kv.Put {
+		delete(m.live, key)
+		if op == kv.Put {
 			m.live[key], ops[len(ops)-1].Value = m.last()+1, fmt.Append(nil, m.last()+1)
 		}
 		m.writes = append(m.writes, pastWrite{key, first, before, maps.Clone(m.live)})
@@ -178,7 +179,8 @@ func (m *pastModel) checkHints(hints []string, filter string) {
 		revision, _ := strconv.ParseUint(words[2], 10, 64) // The pattern admits only digits.
 		switch {
 		case words[3] == "":
-			if m.seen["hint within the window"]++; !m.answers(MomentBefore(revision), filter, m.before(revision)) {
+			m.seen["hint within the window"]++
+			if !m.answers(MomentBefore(revision), filter, m.before(revision)) {
 				m.t.Fatalf("refused: %s", hint)
 			}
 		case words[1] == "to":
@@ -242,7 +244,8 @@ func (m *pastModel) list(filter string, o ChangeOptions, limit int) (listed []ui
 	}
 	add := func(e *Entry) error {
 		advance(api.RevisionRange{From: e.Revision(), To: e.Revision()})
-		if listed = append(listed, e.Revision()); e.Key() != m.writes[e.Revision()].key {
+		listed = append(listed, e.Revision())
+		if e.Key() != m.writes[e.Revision()].key {
 			return fmt.Errorf("revision %d has key %s", e.Revision(), e.Key())
 		}
 		return nil

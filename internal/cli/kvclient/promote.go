@@ -52,7 +52,8 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 		if err != nil {
 			return moved, err
 		}
-		if pending = meta.NumPending; m.Headers().Get("KV-Operation") != "" || m.Headers().Get(jetstream.MarkerReasonHeader) != "" {
+		pending = meta.NumPending
+		if m.Headers().Get("KV-Operation") != "" || m.Headers().Get(jetstream.MarkerReasonHeader) != "" {
 			continue
 		}
 		if m.Headers().Get(api.HeaderSession) != "" { // An ephemeral key ends with its connection to the origin.
@@ -60,7 +61,8 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 		}
 		key, _ := kv.Key(origin, m.Subject())
 		put := nats.NewMsg(kv.Subject(bucket, key))
-		if put.Data = m.Data(); s.CachedInfo().Config.AllowMsgTTL && m.Headers().Get(jetstream.MsgTTLHeader) != "" {
+		put.Data = m.Data()
+		if s.CachedInfo().Config.AllowMsgTTL && m.Headers().Get(jetstream.MsgTTLHeader) != "" {
 			put.Header.Set(jetstream.MsgTTLHeader, m.Headers().Get(jetstream.MsgTTLHeader))
 		}
 		if lease := m.Headers().Get(api.HeaderLease); lease != "" {

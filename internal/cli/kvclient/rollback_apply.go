@@ -63,7 +63,8 @@ func (plan *Rollback) ttlHeader(key string) (string, error) {
 	case ttl < 0:
 		return "never", nil
 	}
-	if ttl -= time.Since(plan.made); ttl <= 0 {
+	ttl -= time.Since(plan.made)
+	if ttl <= 0 {
 		return "", &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("the earlier value of %s expired after the rollback was previewed", key)}
 	}
 	return strconv.FormatInt(int64((ttl+time.Second-1)/time.Second), 10), nil

@@ -114,7 +114,8 @@ func TestRollbackToEveryRevision(t *testing.T) {
 					keys[key] = strings.Repeat("v", random.IntN(4))
 					b.put(key, keys[key])
 				}
-				if states = append(states, keys); random.IntN(8) == 0 {
+				states = append(states, keys)
+				if random.IntN(8) == 0 {
 					b.check(b.store.PurgeDeletes(b.ctx, jetstream.DeleteMarkersOlderThan(-1)))
 				}
 			}

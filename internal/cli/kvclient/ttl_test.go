@@ -28,7 +28,8 @@ type touchRig struct {
 }
 
 func (r *touchRig) must(_ any, err error) {
-	if r.Helper(); err != nil {
+	r.Helper()
+	if err != nil {
 		r.Fatal(err)
 	}
 }

@@ -79,7 +79,8 @@ func parseStep(text string) (s Step, err error) {
 	default:
 		return s, fmt.Errorf("unknown operation %q: use put, create, update, del, purge or check", s.op)
 	}
-	if s.key, rest = cutWord(rest); !kv.ValidKey(s.key) {
+	s.key, rest = cutWord(rest)
+	if !kv.ValidKey(s.key) {
 		return s, fmt.Errorf("invalid key %q: use letters, digits, - / _ = and single dots between them", s.key)
 	}
 	if s.op == "check" && rest == "absent" {

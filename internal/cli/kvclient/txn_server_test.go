@@ -98,7 +98,8 @@ func TestPutWarnsOfAnotherLease(t *testing.T) {
 		w, err := b.Writable(b.ctx, "B")
 		b.check(err)
 		_, err = w.Put(b.ctx, "k", nil)
-		if b.check(err); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+		b.check(err)
+		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("lease %q: the warning is %q, want %q", c.lease, got, c.want)
 		}
 	}
@@ -134,7 +135,8 @@ func TestWriteOnlyUsers(t *testing.T) {
 			t.Errorf("%s: a put took %d requests; last error: %v", user, n, nc.LastError())
 		}
 		put(b.Client, "open")
-		if put(c, "open"); !warned {
+		put(c, "open")
+		if !warned {
 			t.Errorf("%s: no warning for a readable key", user)
 		}
 		for _, writes := range []string{"", "put other 1"} {

@@ -19,7 +19,8 @@ func TestScanContinuesAfterAReconnect(t *testing.T) {
 		if e.Key() != fmt.Sprint(next) {
 			t.Errorf("got key %s, want %d", e.Key(), next)
 		}
-		if next++; next == 10 {
+		next++
+		if next == 10 {
 			return b.Conn.ForceReconnect()
 		}
 		return nil

@@ -70,7 +70,8 @@ func (g *generator) certificates(o Options, renew bool, now time.Time) error {
 		if err != nil {
 			return fmt.Errorf("issue %s: %w", file, err)
 		}
-		if g.derive(file, public, encodePEM("CERTIFICATE", der)); exists {
+		g.derive(file, public, encodePEM("CERTIFICATE", der))
+		if exists {
 			g.Renewed = template.NotAfter
 		}
 	}

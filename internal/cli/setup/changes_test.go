@@ -108,7 +108,8 @@ func TestLifeOfAUser(t *testing.T) {
 		t.Error("Check overlooks an edit")
 	}
 	f.refuses(addShop, "edited")
-	if f.init(Options{Rotate: []string{"web-shop"}}); f.login("web-shop") == first {
+	f.init(Options{Rotate: []string{"web-shop"}})
+	if f.login("web-shop") == first {
 		t.Error("the password is unchanged")
 	}
 	f.init(Options{RemoveUsers: []string{"web-shop"}})

@@ -32,7 +32,8 @@ func outline(text string) (all []*field) {
 		case token[0] == '#', strings.HasPrefix(token, "//"), strings.Contains(",;\n", token):
 			scalar = nil
 		case token == "}", token == "]":
-			if key, scalar = "", nil; open.parent != nil {
+			key, scalar = "", nil
+			if open.parent != nil {
 				open.end, open = at[1], open.parent
 			}
 		case token == "{", token == "[":

@@ -54,7 +54,8 @@ func (g *generator) deriveServerFile(h Host) {
 	name, generated := h.file(serverFile), g.render(serverFile, h)
 	if g.state.Pinned {
 		unpinned := generated
-		if generated = g.withPins(name, unpinned); g.edited(name) {
+		generated = g.withPins(name, unpinned)
+		if g.edited(name) {
 			current, _ := g.read(name)
 			g.set(name, g.mode(name), g.withPins(name, current))
 			g.merged(name, unpinned, generated)

@@ -42,7 +42,8 @@ func TestOnlyNewDirectoriesRetainAWeek(t *testing.T) {
 			found := 0
 			for file, text := range all {
 				if strings.HasPrefix(path.Base(file), serverFile) {
-					if found++; !strings.Contains(text, want) {
+					found++
+					if !strings.Contains(text, want) {
 						t.Errorf("%s: want %q in %s:\n%s", name, want, file, text)
 					}
 				}

@@ -86,7 +86,8 @@ func (h *commandHeader) appendOutcome(b []byte, result any, err error, l leaders
 	case err == nil:
 		return appendResult(b, result)
 	case errors.Is(err, errNoLeader):
-		if b = le.AppendUint64(b, l.server); h.term != anyTerm {
+		b = le.AppendUint64(b, l.server)
+		if h.term != anyTerm {
 			b = le.AppendUint64(b, l.term)
 		}
 	}

@@ -126,7 +126,8 @@ func (s *inbound) Done(result any, err error) {
 func (s *inbound) reply(outcome []byte) {
 	s.router.net.Reply(s.from, peer.KindOutcome, outcome, nil)
 	s.router.unsent.add(s.from)
-	if *s = (inbound{frame: outcome}); cap(s.frame) < bufpool.MinBytes {
+	*s = (inbound{frame: outcome})
+	if cap(s.frame) < bufpool.MinBytes {
 		inboundPool.Put(s)
 	}
 }

@@ -21,7 +21,8 @@ func TestOrderWhenTheGroupBecomesKnown(t *testing.T) {
 		r.find = known
 		w.run(time.Second)
 		w.expect("ab", "ab", nil)
-		if w.run(ReplyTimeout); len(r.unrouted.until) > 0 {
+		w.run(ReplyTimeout)
+		if len(r.unrouted.until) > 0 {
 			t.Error("the refusal is never forgotten")
 		}
 	})

@@ -90,7 +90,8 @@ func (f *forwarded) answered(from uint64, body []byte) error {
 	if rt.sent.done(f.epoch, stored, false) { // done takes the lock, so forward has finished with f.
 		rt.queue.flush()
 	}
-	if *f = (forwarded{frame: f.frame}); cap(f.frame) < bufpool.MinBytes {
+	*f = (forwarded{frame: f.frame})
+	if cap(f.frame) < bufpool.MinBytes {
 		forwardedPool.Put(f)
 	} else {
 		bufpool.Put(f.frame)

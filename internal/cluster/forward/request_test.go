@@ -77,7 +77,8 @@ func TestOnlyReadsAreRepeatedWhenLost(t *testing.T) {
 		inWorld(t, func(w *world) {
 			outcome := w.ask(reads)
 			w.nodes[4].router.Lost(1)
-			if pause(2 * LeaderTimeout); len(w.frames) != want || *outcome != "" {
+			pause(2 * LeaderTimeout)
+			if len(w.frames) != want || *outcome != "" {
 				t.Errorf("a read: %t; sent %d times, outcome %q", reads, len(w.frames), *outcome)
 			}
 		})

@@ -245,7 +245,8 @@ func TestCommandsWithoutLeaderAreRefused(t *testing.T) {
 		w.nodes[1].status.Leader, w.nodes[2].status.Leader = 2, 1
 		w.propose(3, "a")
 		w.propose(4, "b")
-		if w.run(LeaderTimeout - tickEvery); len(w.outcomes) > 0 {
+		w.run(LeaderTimeout - tickEvery)
+		if len(w.outcomes) > 0 {
 			t.Errorf("refused early: %v", w.outcomes)
 		}
 		w.run(3 * tickEvery)
@@ -266,7 +267,8 @@ func TestMembersAreAskedInTurn(t *testing.T) {
 		}
 		w.elect(3)
 		w.nodes[1].status.Leader = 0
-		if w.propose(4, "ab"); len(w.frames) != 2 || w.frames[0].to != 1 || w.frames[1].to != 1 {
+		w.propose(4, "ab")
+		if len(w.frames) != 2 || w.frames[0].to != 1 || w.frames[1].to != 1 {
 			t.Errorf("commands do not go to one server: %v", w.frames)
 		}
 		w.run(time.Second)
@@ -311,7 +313,8 @@ func TestNoAnswerOfAnEarlierLife(t *testing.T) {
 		w.step()
 		w.nodes[2].start()
 		w.propose(2, "b")
-		if w.step(); len(w.outcomes) > 0 {
+		w.step()
+		if len(w.outcomes) > 0 {
 			t.Errorf("acknowledged before it was proposed: %v", w.outcomes)
 		}
 		w.run(time.Second)

@@ -52,7 +52,8 @@ func TestRetriesAreBoundedPerAccount(t *testing.T) {
 		if !waits(Owner{"noisy", 1}) {
 			t.Error("the share was not released")
 		}
-		if pause(2 * time.Second); len(r.held) > 0 {
+		pause(2 * time.Second)
+		if len(r.held) > 0 {
 			t.Errorf("accounts without retries are still held: %v", r.held)
 		}
 	})

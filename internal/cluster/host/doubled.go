@@ -59,7 +59,8 @@ func (d Doubled) Read() (both [2]Version, err error) {
 	for i, dir := range d.places() {
 		v := &both[i]
 		v.Path = filepath.Join(dir, d.Name)
-		if v.Text, v.Err = ReadFile(d.FS, v.Path); v.Err == nil {
+		v.Text, v.Err = ReadFile(d.FS, v.Path)
+		if v.Err == nil {
 			v.Text, v.Err = Unseal(v.Text)
 		} else if !v.Missing() && !durable.Unreadable(v.Err) {
 			return both, v.Err

@@ -84,7 +84,8 @@ func TestIdentityCrashAtEveryWrite(t *testing.T) {
 			}
 			ops := 0
 			disk.SetHook(func(simfs.Op) error {
-				if ops++; ops >= step {
+				ops++
+				if ops >= step {
 					return errDiskFailed
 				}
 				return nil
@@ -139,7 +140,8 @@ func TestPutAsideCrashAtEveryStep(t *testing.T) {
 		}
 		ops := 0
 		disk.SetHook(func(simfs.Op) error {
-			if ops++; ops >= step {
+			ops++
+			if ops >= step {
 				return errDiskFailed
 			}
 			return nil

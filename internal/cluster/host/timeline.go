@@ -87,7 +87,8 @@ func (t *Timeline) LastRun() uint64 { return t.Settled + uint64(len(t.Runs)) }
 
 // WithRun returns the timeline with one more run.
 func (t Timeline) WithRun(r TimelineRun) Timeline {
-	if t.Runs = append(t.Runs[:len(t.Runs):len(t.Runs)], r); len(t.Runs) > timelineRuns {
+	t.Runs = append(t.Runs[:len(t.Runs):len(t.Runs)], r)
+	if len(t.Runs) > timelineRuns {
 		t.Settled, t.Runs = t.Settled+1, t.Runs[1:]
 	}
 	return t

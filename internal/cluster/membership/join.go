@@ -147,7 +147,8 @@ func (f *Joiner) admit(m *joinRequest, prior *meta.Server) {
 		f.answer(m, &joinAnswer{Err: replica.ErrUnavailable.Error()})
 		return
 	}
-	if s.Format = 0; f.peers.Understands(meta.FormatBase) && !f.peers.Lacks(s.ID, meta.FormatBase) {
+	s.Format = 0
+	if f.peers.Understands(meta.FormatBase) && !f.peers.Lacks(s.ID, meta.FormatBase) {
 		s.Format = f.peers.FormatToAdmit(g.Greeting) // Otherwise the server records its own format later.
 	}
 	// Allow the replacement even if streams lose their quorum, because pods are replaced unattended. No data is

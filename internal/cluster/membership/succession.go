@@ -55,7 +55,8 @@ func (ro *Roster) settleReturns(now time.Time) {
 				if ro.succession.waiting == nil {
 					ro.succession.waiting = make(map[uint64]time.Time)
 				}
-				if ro.succession.waiting[s.ID] = since; now.Sub(since) < HolderGrace {
+				ro.succession.waiting[s.ID] = since
+				if now.Sub(since) < HolderGrace {
 					continue
 				}
 			}
@@ -95,7 +96,8 @@ func (ro *Roster) nameToRecord(known *meta.Server) string {
 	if taken != nil && !ro.succession.warned {
 		ro.host.Options.Logger.Error("Server name is taken; keeping the recorded name", "error", taken)
 	}
-	if ro.succession.warned = taken != nil; taken == nil {
+	ro.succession.warned = taken != nil
+	if taken == nil {
 		return ro.host.Options.Name
 	}
 	// Two servers whose volumes were swapped would each wait for the other's name. To break that deadlock, this server

@@ -20,7 +20,8 @@ func (m *Machine) CheckCost(account string, c *api.StreamConfig, filtered bool) 
 	defer m.mu.RUnlock()
 	budget := subject.NewBudget(checkStepsMax)
 	_ = m.checkOrigins(account, c, filtered, budget) // Its error is reported when the command is applied.
-	if m.others(account, c, budget); budget.Exhausted() {
+	m.others(account, c, budget)
+	if budget.Exhausted() {
 		return errTooComplex
 	}
 	return nil

@@ -25,7 +25,8 @@ func TestIncarnationsAreNotReissued(t *testing.T) {
 		last = 0
 		for round := range uint64(2) { // Ids increase although seeds do not.
 			s := do(t, m, KindCreateStream, &CreateStream{Account: "A", Config: cfg, Servers: []uint64{7}, Seed: 1000 - 100*round + seed}).Stream
-			if unique(s); s.IssuedAt() != m.Issued()-1 {
+			unique(s)
+			if s.IssuedAt() != m.Issued()-1 {
 				t.Errorf("issued at %d of %d", s.IssuedAt(), m.Issued())
 			}
 			unique(do(t, m, KindRefound, &Refound{Account: "A", Name: "S", Group: s.Group, Epoch: s.Epoch}).Stream)

@@ -70,11 +70,13 @@ func (x *index) count(s *Stream, sign int, subjects bool) {
 		}
 	}
 	if of := s.Config.Mirror; of != nil && of.External == nil {
-		if a.mirrors[of.Name] = listed(a.mirrors[of.Name], s, sign); len(a.mirrors[of.Name]) == 0 {
+		a.mirrors[of.Name] = listed(a.mirrors[of.Name], s, sign)
+		if len(a.mirrors[of.Name]) == 0 {
 			delete(a.mirrors, of.Name)
 		}
 	}
-	if a.streams = listed(a.streams, s, sign); len(a.streams) == 0 {
+	a.streams = listed(a.streams, s, sign)
+	if len(a.streams) == 0 {
 		delete(x.accounts, s.Account)
 	}
 	for i, r := range s.Members() {

@@ -52,10 +52,12 @@ func compareLists(t *testing.T, m *Machine, origin Key) {
 	var all, own, mirrors []*Stream
 	for _, k := range slices.SortedFunc(maps.Keys(m.mu.streams), Key.compare) {
 		s := m.mu.streams[k]
-		if all = append(all, s); k.Account != origin.Account {
+		all = append(all, s)
+		if k.Account != origin.Account {
 			continue
 		}
-		if own = append(own, s); s.Config.Mirror != nil && s.Config.Mirror.Name == origin.Name {
+		own = append(own, s)
+		if s.Config.Mirror != nil && s.Config.Mirror.Name == origin.Name {
 			mirrors = append(mirrors, s)
 		}
 	}

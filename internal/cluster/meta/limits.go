@@ -42,7 +42,8 @@ func (t tiers) add(c *api.StreamConfig, sign int) {
 	if t[n] == nil {
 		t[n] = new(usage)
 	}
-	if t[n].add(c, sign); t[n].streams == 0 {
+	t[n].add(c, sign)
+	if t[n].streams == 0 {
 		delete(t, n)
 	}
 }

@@ -26,7 +26,8 @@ func loops(streams map[Key]*Stream, account string, c *api.StreamConfig, b *subj
 			if o.External != nil {
 				continue
 			}
-			if steps++; steps > loopStepsMax {
+			steps++
+			if steps > loopStepsMax {
 				return true
 			}
 			after := filters

@@ -122,7 +122,8 @@ func (g *modelGroup) bareQuorum(random *rand.Rand) *Stream {
 	s.Lost = nil
 	for _, i := range random.Perm(len(s.Members())) {
 		id := s.Members()[i].ID
-		if delete(rest.views, id); rest.hasQuorum(g.now) {
+		delete(rest.views, id)
+		if rest.hasQuorum(g.now) {
 			s.Lost = append(s.Lost, id)
 		} else {
 			rest.views[id] = g.views[id]

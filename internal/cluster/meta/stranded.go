@@ -50,7 +50,8 @@ func (m *Machine) refoundStranded(tx storage.Tx, c *Refound) *Result {
 		return &Result{Err: api.ErrPeerRemap}
 	}
 	s := *old
-	if s.Replicas, s.Plan = without(present, old.leaving), nil; len(s.Replicas) == 0 {
+	s.Replicas, s.Plan = without(present, old.leaving), nil
+	if len(s.Replicas) == 0 {
 		s.Replicas = present[:1]
 	}
 	m.refound(tx, &s)

@@ -98,7 +98,8 @@ func (t *Transport) inboundFailed(conn net.Conn, err error) {
 	t.mu.Lock()
 	f, now := &t.mu.inboundFailure, time.Now()
 	due := now.Sub(f.logged) > failureLogEvery
-	if f.Cause, f.Since = cause, now; due {
+	f.Cause, f.Since = cause, now
+	if due {
 		f.logged = now
 	}
 	t.mu.Unlock()

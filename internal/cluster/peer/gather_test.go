@@ -83,7 +83,8 @@ func TestFailedGatheringIsBriefAndBecomesRare(t *testing.T) {
 				continue
 			}
 			delayed++
-			if time.Sleep(gatherWait); !o.written() {
+			time.Sleep(gatherWait)
+			if !o.written() {
 				t.Fatal("a command still waits after the deadline")
 			}
 		}

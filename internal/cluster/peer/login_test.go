@@ -17,7 +17,8 @@ func TestChangedCertificateUserEndsTheConnection(t *testing.T) {
 		user string
 		want bool
 	}{{"old", true}, {"new", false}, {"", true}} {
-		if login.user = c.user; transport.stillAuthenticates(Hello{}, &checked) != c.want {
+		login.user = c.user
+		if transport.stillAuthenticates(Hello{}, &checked) != c.want {
 			t.Errorf("after a change to user %q, the connection stays: %t", c.user, !c.want)
 		}
 	}

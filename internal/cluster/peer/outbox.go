@@ -218,7 +218,8 @@ func (o *outbox) write(conn net.Conn) error {
 	defer func() { o.writing = false }()
 	for o.rest != nil || len(o.buf) > 0 {
 		out := o.rest
-		if o.rest = nil; out == nil {
+		o.rest = nil
+		if out == nil {
 			out = o.swap()
 		}
 		o.mu.Unlock()

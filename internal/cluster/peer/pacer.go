@@ -105,7 +105,8 @@ func (p *pacer) fill(buf []byte) []byte {
 	turn := min(max(size/8, windowMin/4), turnBytesMax)
 	for len(p.turns) > 0 {
 		// Check before each turn: if the window has shrunk, no pong may be outstanding that would make room.
-		if buf = p.pingIfDue(buf, turn, p.window.used.Load()); p.free(size) == 0 {
+		buf = p.pingIfDue(buf, turn, p.window.used.Load())
+		if p.free(size) == 0 {
 			break
 		}
 		b, start := p.turns[0], len(buf)
@@ -113,7 +114,8 @@ func (p *pacer) fill(buf []byte) []byte {
 		n := int64(len(buf) - start)
 		p.count(n)
 		p.skipped = max(p.skipped-n, 0)
-		if p.turns = p.turns[1:]; len(b.frames) > 0 {
+		p.turns = p.turns[1:]
+		if len(b.frames) > 0 {
 			p.turns = append(p.turns, b)
 		} else {
 			delete(p.flows, b.flow)
@@ -133,7 +135,8 @@ func (p *pacer) takeTurn(buf []byte, b *backlog, limit int) []byte {
 			kind, payload := Kind(frame[frameHeader]), frame[frameHeader+1:]
 			data := payload[b.offset:min(b.offset+end-len(buf), len(payload))]
 			buf = appendPart(buf, b.flow, kind, len(payload), data)
-			if b.offset += len(data); b.offset < len(payload) {
+			b.offset += len(data)
+			if b.offset < len(payload) {
 				break
 			}
 		}

@@ -343,7 +343,8 @@ func TestSlowFrameKeepsItsConnectionAlive(t *testing.T) {
 			time.Sleep(3 * pingEvery)
 			conn.Write(piece)
 		}
-		if synctest.Wait(); p.meters[1].bytes != 1000 {
+		synctest.Wait()
+		if p.meters[1].bytes != 1000 {
 			t.Error("the frame did not arrive")
 		}
 	})

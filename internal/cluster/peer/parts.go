@@ -57,7 +57,8 @@ func (a *assembler) add(part []byte) (Kind, []byte, error) {
 	if kind != f.kind || int(size) != len(f.payload) || f.filled+len(data) > len(f.payload) {
 		return 0, nil, fmt.Errorf("%w: a part does not continue its frame", errFrame)
 	}
-	if f.filled += copy(f.payload[f.filled:], data); f.filled < len(f.payload) {
+	f.filled += copy(f.payload[f.filled:], data)
+	if f.filled < len(f.payload) {
 		return kindPart, nil, nil
 	}
 	delete(a.frames, flow)

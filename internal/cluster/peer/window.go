@@ -174,7 +174,8 @@ func (w *window) observe(p probe, arrived time.Duration, confirmed int64, b *bur
 	case w.lowest == 0:
 		w.highSince, w.lowest = now, queue
 	default:
-		if w.lowest = min(w.lowest, queue); now-w.highSince >= congestedAfter {
+		w.lowest = min(w.lowest, queue)
+		if now-w.highSince >= congestedAfter {
 			w.shrink(now, rtt-queue, target/2)
 		}
 	}
@@ -218,8 +219,11 @@ func (w *window) shrink(now, emptyRTT, queue time.Duration) {
 		}
 		w.shrunkTo = int64(float64(size) * share)
 		w.bytes.Store(max(w.shrunkTo, size/4, windowMin))
-	} else if w.futile++; w.futile == rebaseAfter {
-		w.measured, w.futile = false, 0
+	} else {
+		w.futile++
+		if w.futile == rebaseAfter {
+			w.measured, w.futile = false, 0
+		}
 	}
 	w.shrunkAt, w.lowest = now, 0
 }

@@ -115,7 +115,8 @@ func (l Layout) Risks() (all []Risk) {
 				risk.Servers = append(risk.Servers, l.Servers[server].Name)
 			}
 			zone := l.rules(s).Zone(l.Servers[server].Tags)
-			if inZone[zone]++; zone != "" && inZone[zone] == len(live)-quorum+1 {
+			inZone[zone]++
+			if zone != "" && inZone[zone] == len(live)-quorum+1 {
 				risk.Zones = append(risk.Zones, zone)
 			}
 		}

@@ -113,7 +113,8 @@ func carryOut(t *testing.T, l *api.Layout, sizes map[string]uint64) []Move {
 		if slices.Contains(s.Servers, m.To.ID) || !m.To.Online || !layout.rules(s).Accepts(m.To.Tags) {
 			t.Fatalf("%+v goes to %+v", s, m.To)
 		}
-		if s.Servers[slices.Index(s.Servers, m.From.ID)] = m.To.ID; zones(s) < before {
+		s.Servers[slices.Index(s.Servers, m.From.ID)] = m.To.ID
+		if zones(s) < before {
 			t.Fatalf("%+v is in fewer zones after the move from %+v", s, m.From)
 		}
 	}

@@ -88,7 +88,8 @@ func TestStuckMovesDoNotBlockHealing(t *testing.T) {
 	if !h.holdsSlot(stream(3, 1, 2), up, seen, now) {
 		t.Error("a running move holds no slot")
 	}
-	if h.moves = seen; h.holdsSlot(stream(3, 1, 2), up, seen, now.Add(moveSlotFor)) {
+	h.moves = seen
+	if h.holdsSlot(stream(3, 1, 2), up, seen, now.Add(moveSlotFor)) {
 		t.Error("a move holds its slot forever")
 	}
 }

@@ -113,7 +113,8 @@ func (pl *Placer) NoPeers(cfg *api.StreamConfig) *api.Error {
 // Rearrange fills in the replicas that an update of a stream removes, and the servers that may get new replicas. It
 // excludes the servers in not.
 func (pl *Placer) Rearrange(u *meta.UpdateStream, a *meta.Stream, not []uint64) {
-	if u.Leave = pl.misplaced(a, &u.Config); len(u.Leave) == 0 {
+	u.Leave = pl.misplaced(a, &u.Config)
+	if len(u.Leave) == 0 {
 		u.Leave = pl.surplus(a, &u.Config, u.Keep)
 	}
 	if a.Plan != nil && u.Config.Replicas > a.Config.Replicas && pl.Rules(&u.Config).Strict() {

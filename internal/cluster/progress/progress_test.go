@@ -58,7 +58,8 @@ func (m *model) run(d time.Duration) (sidelined []int) {
 	for range d / Interval {
 		m.now, m.steps = m.now.Add(Interval), m.steps+1
 		for i, s := range m.servers {
-			if m.step(i, s); s.view.Own.Sidelined && !slices.Contains(sidelined, i) {
+			m.step(i, s)
+			if s.view.Own.Sidelined && !slices.Contains(sidelined, i) {
 				sidelined = append(sidelined, i)
 			}
 		}
@@ -68,7 +69,8 @@ func (m *model) run(d time.Duration) (sidelined []int) {
 
 func (m *model) step(i int, s *server) {
 	if s.writes || s.disk.Pending > 0 || s.tracker.WantsSync(m.now) {
-		if s.disk.Pending += Interval; s.disk.Pending >= s.sync {
+		s.disk.Pending += Interval
+		if s.disk.Pending >= s.sync {
 			s.disk = Disk{Syncs: s.disk.Syncs + 1, Bytes: s.disk.Bytes + s.bytesPerSync, Time: s.disk.Time + max(s.sync, s.disk.Pending-Interval)}
 		}
 	}

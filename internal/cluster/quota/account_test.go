@@ -68,7 +68,8 @@ func TestCountsComeEarlyNearTheLimit(t *testing.T) {
 		a.BeginCount()(Tiers{AnyReplicas: {File: held}})
 		woken = false
 		charge, _ := a.Charge(Write{Bytes: 100})
-		if charge.Settle(100); woken != want {
+		charge.Settle(100)
+		if woken != want {
 			t.Errorf("with %d bytes held, early count: %v", held, woken)
 		}
 	}

@@ -137,7 +137,8 @@ func (a *Account) Release() {
 		next.run(p)
 		a.mu.Lock()
 	}
-	if b.releasing = false; len(b.commands) == 0 {
+	b.releasing = false
+	if len(b.commands) == 0 {
 		b.commands = nil
 		a.holding.Store(false)
 	}
@@ -152,7 +153,8 @@ func (p Pass) Done() {
 	a, w := p.account, p.totals
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if w.completed += p.bytes; a.Holding() || w.completed-w.counted > p.size/2 {
+	w.completed += p.bytes
+	if a.Holding() || w.completed-w.counted > p.size/2 {
 		a.Invalidate()
 	}
 }

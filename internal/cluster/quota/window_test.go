@@ -38,7 +38,8 @@ func TestWindowBoundsOvershoot(t *testing.T) {
 				accounts = append(accounts, a)
 				for i := range 2 * limit / size {
 					submit(t, a, Write{Bytes: size}, func(p Pass) {
-						if next++; i != next-1 {
+						next++
+						if i != next-1 {
 							t.Fatalf("seed %d: command %d runs out of order", seed, i)
 						}
 						charge, ok := a.Charge(Write{Bytes: size})
@@ -77,11 +78,13 @@ func TestStalledWindowOpens(t *testing.T) {
 		for range 3 {
 			submit(t, a, Write{Bytes: 100}, func(Pass) { ran++ }) // It is larger than the window, and never completes.
 		}
-		if a.BeginCount()(nil); ran != 1 {
+		a.BeginCount()(nil)
+		if ran != 1 {
 			t.Fatalf("%d commands ran, want 1", ran)
 		}
 		time.Sleep(stallMax)
-		if a.Release(); ran != 3 || a.Holding() {
+		a.Release()
+		if ran != 3 || a.Holding() {
 			t.Errorf("%d commands ran after the stall, want 3", ran)
 		}
 	})

@@ -53,7 +53,8 @@ func TestMarksBecomeOneRecord(t *testing.T) {
 				continue
 			}
 			must(t, durable.Replace(disk, dir+"/"+name+m.ending, ".new", []byte("{}\n")))
-			if want = Lost; set == 1<<i {
+			want = Lost
+			if set == 1<<i {
 				want = m.state
 			}
 		}

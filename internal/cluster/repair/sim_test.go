@@ -46,7 +46,8 @@ type world struct {
 func simulate(t *testing.T, seed uint64, used map[[2]uint8]bool) error {
 	w := &world{t: t, random: rand.New(rand.NewPCG(seed, 0)), disk: simfs.New(seed, simfs.Strict), used: used, flaws: map[Kind]bool{}, visible: map[Kind]bool{}}
 	must(t, durable.MakeDir(w.disk, w.disk.PathDir(dir)))
-	if w.frozen = w.chance(8); w.frozen {
+	w.frozen = w.chance(8)
+	if w.frozen {
 		must(t, load(t, w.disk).Write(name, Record{Frozen, "{}"}))
 	}
 	w.restart()
@@ -74,7 +75,8 @@ func (w *world) failf(format string, args ...any) {
 }
 
 func (w *world) fault(oneIn int) error {
-	if w.dark = w.dark || !w.calm && w.chance(oneIn); w.dark || !w.calm && w.chance(oneIn) {
+	w.dark = w.dark || !w.calm && w.chance(oneIn)
+	if w.dark || !w.calm && w.chance(oneIn) {
 		return errFault
 	}
 	return nil
@@ -100,7 +102,8 @@ func (w *world) event() {
 			delete(w.flaws, StateLost)
 		}
 	case Replaced, Deleted:
-		if w.removed = w.chance(3); !w.removed {
+		w.removed = w.chance(3)
+		if !w.removed {
 			kind = Tick
 		}
 	}

@@ -147,7 +147,8 @@ func (c *flowCheck) checkReleased() string {
 		} else if !c.by.forbidden(s) {
 			continue
 		}
-		if c.comparisons += len(c.cfg.Subjects); c.comparisons > flowComparisonsMax {
+		c.comparisons += len(c.cfg.Subjects)
+		if c.comparisons > flowComparisonsMax {
 			return tooManyFlows
 		}
 		if !slices.ContainsFunc(c.cfg.Subjects, func(kept string) bool { return subject.Subset(s, kept) }) {
@@ -224,7 +225,8 @@ func (c *flowCheck) through(flows []flow, source, destination string, fn func(f 
 	matched := false
 	for _, f := range flows {
 		if from, to, ok := t.Map(f.subjects); ok {
-			if c.comparisons += (len(from) + len(to)) / flowBytesPerComparison; c.comparisons > flowComparisonsMax {
+			c.comparisons += (len(from) + len(to)) / flowBytesPerComparison
+			if c.comparisons > flowComparisonsMax {
 				return tooManyFlows
 			}
 			matched = true
@@ -279,12 +281,14 @@ func (c *flowCheck) checkRepublish(flows []flow) string {
 // checkStore checks that a setting stores messages only under those of the stream's own subjects that the user may
 // write. Other subjects are harmless, because no client writes them through this stream.
 func (c *flowCheck) checkStore(pattern, setting string) string {
-	if c.comparisons += len(c.closed); c.comparisons > flowComparisonsMax {
+	c.comparisons += len(c.closed)
+	if c.comparisons > flowComparisonsMax {
 		return tooManyFlows
 	}
 	for _, own := range c.closed {
 		both, ok := subject.Intersect(pattern, own)
-		if c.comparisons += len(both) / flowBytesPerComparison; ok && !c.mayStore(both) {
+		c.comparisons += len(both) / flowBytesPerComparison
+		if ok && !c.mayStore(both) {
 			return fmt.Sprintf("may not publish to %q, which %s would write", both, setting)
 		}
 	}

@@ -67,7 +67,8 @@ func admitRequest(by Sender, subj, name string, hdr, body []byte) (v broker.Verd
 		return v
 	}
 	if refused := by.Decide(&r); refused != nil {
-		if v.Decided, v.Refused = true, true; by.grants != nil {
+		v.Decided, v.Refused = true, true
+		if by.grants != nil {
 			v.Header, v.Data = r.Refusal(refused)
 		}
 		return v

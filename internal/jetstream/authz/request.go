@@ -169,7 +169,8 @@ func Parse(subj string, header, body []byte) (r Request, ok bool) {
 	case strings.HasPrefix(rest, "$OBJ."):
 		return r, false
 	case isAPI:
-		if r.prefix = prefix; prefix != api.Prefix {
+		r.prefix = prefix
+		if prefix != api.Prefix {
 			r.subject = api.Prefix + rest
 		}
 		r.Body, r.Restriction = Unwrap(body)
@@ -227,7 +228,8 @@ func (r *Request) declare(list []kind, subj string) {
 		return
 	}
 	name, filter, _ := strings.Cut(subj[at:], ".")
-	if r.stream = name; k.byBucket {
+	r.stream = name
+	if k.byBucket {
 		r.stream, filter = kv.StreamName(name), kv.Subject(name, filter)
 	}
 	if bucket, ok := kv.BucketName(r.stream); ok {
@@ -281,7 +283,8 @@ func getKeys(r *Request) {
 
 func infoKeys(r *Request) {
 	var q api.StreamInfoRequest
-	if r.decode(&q); q.SubjectsFilter != "" {
+	r.decode(&q)
+	if q.SubjectsFilter != "" {
 		r.action, r.extent = grant.Read, narrowed
 		r.setFilters(q.SubjectsFilter)
 	}
@@ -293,7 +296,8 @@ func purgeKeys(r *Request) {
 	var q api.StreamPurgeRequest
 	r.decode(&q)
 	r.setFilters(q.Filter)
-	if r.erases = true; subject.ValidLiteral(q.Filter) {
+	r.erases = true
+	if subject.ValidLiteral(q.Filter) {
 		r.action |= grant.Write
 	}
 }
@@ -301,7 +305,8 @@ func purgeKeys(r *Request) {
 // leaseListKeys shows who holds a bucket's sessions only to a user who may read all of its keys.
 func leaseListKeys(r *Request) {
 	var q api.LeaseListRequest
-	if r.decode(&q); q.Owners {
+	r.decode(&q)
+	if q.Owners {
 		r.action, r.extent = grant.Read, whole
 		r.setFilters(kv.Subject(r.bucket, ">"))
 	}

@@ -174,7 +174,8 @@ func (c *Sender) keys(action grant.Action, bucket string) subject.Selection {
 	switch all := kv.Subject(bucket, ">"); action {
 	case grant.Write:
 		listed := c.listedWithin(all)
-		if keys.Deny = append(keys.Deny, listed.Deny...); c.rights.OpensBuckets() {
+		keys.Deny = append(keys.Deny, listed.Deny...)
+		if c.rights.OpensBuckets() {
 			keys.Allow = append(keys.Allow, listed.Allow...)
 		}
 		if route := c.route(); !route.listed(all) {

@@ -99,7 +99,8 @@ func read(in *bufio.Reader, stream string, v Visitor) error {
 			}
 			return atEnd(in)
 		case e.seq == 0:
-			if consumers++; consumers > consumersMax {
+			consumers++
+			if consumers > consumersMax {
 				return damaged("more than %d consumers", consumersMax)
 			}
 			err = readFile(in, e, v, budget)

@@ -111,7 +111,8 @@ func (c *Consumer) setThrottled(waits bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if !waits {
-		if delete(all.sets[s], c); len(all.sets[s]) == 0 {
+		delete(all.sets[s], c)
+		if len(all.sets[s]) == 0 {
 			delete(all.sets, s)
 		}
 		return
@@ -134,7 +135,8 @@ func (s *Service) WakeThrottled() {
 			full = append(full, set)
 		}
 		for c := range consumers { // order: any of them may use the free space
-			if left--; limited && left < 0 {
+			left--
+			if limited && left < 0 {
 				break
 			}
 			wake = append(wake, c)

@@ -149,7 +149,8 @@ func (c *Consumer) run(w *worker) (again bool) {
 	if result.askFlow {
 		c.listenForFlow()
 	}
-	if c.set.shareView(result.interrupted); result.viewSent {
+	c.set.shareView(result.interrupted)
+	if result.viewSent {
 		c.set.svc.failover.updated(c) // A takeover need not plan the view any more.
 	}
 	if t.Gap != (consumer.Gap{}) {
@@ -203,7 +204,8 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if briefOnly && (!c.machine.Brief(t.Reader) || !c.removals.Brief()) {
 		return d, false
 	}
-	if t.Interest = c.set.binds; c.machine.IsPull() {
+	t.Interest = c.set.binds
+	if c.machine.IsPull() {
 		t.Interest = c.set.interest // Clients collect the replies to pull requests with a wildcard.
 	}
 	if c.doubted.Load() && c.doubt() {
@@ -212,13 +214,16 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if c.acknowledged {
 		c.limitTracked()
 	}
-	if d.more = c.machine.Run(t); c.removals != nil {
+	d.more = c.machine.Run(t)
+	if c.removals != nil {
 		c.removals.Report(c.machine, t)
 	}
-	if c.settleView(); c.view != nil && t.Messages() > 0 {
+	c.settleView()
+	if c.view != nil && t.Messages() > 0 {
 		c.view.active.Store(t.Now)
 	}
-	if d.viewSent = c.progress.sending && !c.machine.InView(); d.viewSent {
+	d.viewSent = c.progress.sending && !c.machine.InView()
+	if d.viewSent {
 		c.progress.sending = false
 		c.settleProgress()
 	}

@@ -49,7 +49,8 @@ func TestPanicStopsOneConsumer(t *testing.T) {
 				t.Errorf("a stopped consumer delivered %+v", m)
 			}
 		}
-		if durable.Delete(); g.set.Get("durable") != nil {
+		durable.Delete()
+		if g.set.Get("durable") != nil {
 			t.Error("the stopped consumer cannot be deleted")
 		}
 	})

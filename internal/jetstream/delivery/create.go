@@ -198,7 +198,8 @@ func (s *Set) takeSlot(name string, limit, others int) bool {
 func (s *Set) unreserve(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.reserved[name]--; s.reserved[name] == 0 {
+	s.reserved[name]--
+	if s.reserved[name] == 0 {
 		delete(s.reserved, name)
 	}
 }

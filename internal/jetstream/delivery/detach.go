@@ -124,7 +124,8 @@ func (c *Consumer) makeCurrent() {
 
 // unbusy releases c.busy, and wakes the consumer if it has missed a turn meanwhile.
 func (c *Consumer) unbusy() {
-	if c.busy.Unlock(); c.owed.Load() && c.owed.Swap(false) {
+	c.busy.Unlock()
+	if c.owed.Load() && c.owed.Swap(false) {
 		c.wake()
 	}
 }
@@ -132,7 +133,8 @@ func (c *Consumer) unbusy() {
 // turn runs the state machine for one turn, and leaves the outcome in w.
 func (c *Consumer) turn(w *worker) {
 	if !c.busy.TryLock() { // Neither a shard nor a worker waits for another goroutine's search.
-		if c.owed.Store(true); !c.busy.TryLock() {
+		c.owed.Store(true)
+		if !c.busy.TryLock() {
 			return
 		}
 	}
@@ -153,7 +155,8 @@ func (c *Consumer) beginTurn(w *worker, r storage.Reader) {
 		c.removals.Collect()
 	}
 	var done bool
-	if w.turn.Reader = r; !c.detached.Load() {
+	w.turn.Reader = r
+	if !c.detached.Load() {
 		w.result, done = c.step(&w.turn, true)
 	}
 	switch {

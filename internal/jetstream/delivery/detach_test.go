@@ -181,7 +181,8 @@ func TestAcceptedStrictResumeMissesNothing(t *testing.T) {
 		for seq := uint64(1); seq <= 40; seq++ {
 			prefix := int(random.ExpFloat64() * 1.5)
 			key := fmt.Sprint("p", prefix, ".", random.IntN(2))
-			if written[prefix] = append(written[prefix], seq); random.IntN(10) == 0 {
+			written[prefix] = append(written[prefix], seq)
+			if random.IntN(10) == 0 {
 				g.apply(deleteOf(key), dropOf(key))
 			} else {
 				g.put(key)
@@ -192,7 +193,8 @@ func TestAcceptedStrictResumeMissesNothing(t *testing.T) {
 			prefix, since := random.IntN(5), 1+random.Uint64N(seq)
 			w, refused := g.tryWatch(filtered(from(since), fmt.Sprint("p", prefix, ".*")))
 			skipped, _ := slices.BinarySearch(written[prefix], since)
-			if outcomes[refused == nil]++; refused == nil {
+			outcomes[refused == nil]++
+			if refused == nil {
 				w.expect(0, written[prefix][skipped:]...)
 			} else if skipped == len(written[prefix]) {
 				t.Errorf("seed %d: refused although no watched key has changed: %v", seed, refused)

@@ -80,7 +80,8 @@ func (f *failover) announce(watchers []*Consumer, only []uint64) {
 		if c.set.Get(c.name) != c {
 			continue // It has ended meanwhile.
 		}
-		if states[a] = append(states[a], stateOf(c)...); len(states[a]) == updateMax {
+		states[a] = append(states[a], stateOf(c)...)
+		if len(states[a]) == updateMax {
 			send(a)
 		}
 	}
@@ -196,7 +197,8 @@ func (f *failover) passToLeaders(due map[watcherKey]*remoteWatcher) {
 		if !f.markPassed(k, w, leader) {
 			continue
 		}
-		if orphans[cs] = append(orphans[cs], f.stateOf(w)); len(orphans[cs]) == updateMax {
+		orphans[cs] = append(orphans[cs], f.stateOf(w))
+		if len(orphans[cs]) == updateMax {
 			send(cs)
 		}
 	}

@@ -55,7 +55,8 @@ func (c *Consumer) endStaleCopy(cfg *api.ConsumerConfig) {
 		return
 	}
 	idle := false
-	if c.locked(func() { idle = c.machine.Pending() == 0 }); idle {
+	c.locked(func() { idle = c.machine.Pending() == 0 })
+	if idle {
 		c.set.remove(c, consumer.EndDeleted)
 	}
 }

@@ -75,7 +75,8 @@ func (s *Set) planOver(r storage.Reader, log *changelog.Log, w *watcherState) co
 	startOver(&w.Config)
 	spec := consumer.Spec{Config: w.Config, Start: consumer.StartOf(r, &w.Config), Delivered: consumer.Mark{Consumer: w.Delivered.Consumer}}
 	spec.View = consumer.ViewOf(r, &w.Config)
-	if spec.FeedStart.Log = log; w.Pull != nil || s.group.Config().StrictResume() {
+	spec.FeedStart.Log = log
+	if w.Pull != nil || s.group.Config().StrictResume() {
 		spec.Delivered.Consumer += sequenceJump
 	}
 	return spec

@@ -52,7 +52,8 @@ func watchID(stream string, cfg *api.ConsumerConfig) string {
 		return ""
 	}
 	parts := append(tokens[:i], tokens[i][:nuidShared], stream, cfg.FilterSubject)
-	if parts = append(parts, cfg.FilterSubjects...); cfg.HeadersOnly {
+	parts = append(parts, cfg.FilterSubjects...)
+	if cfg.HeadersOnly {
 		parts = append(parts, "headers")
 	}
 	return strings.Join(parts, " ")
@@ -98,7 +99,8 @@ func (o *openViews) add(account string, v *openView) {
 	if slices.ContainsFunc(o.all[key], func(old openView) bool { return old.Continued && v.same(old) }) {
 		return
 	}
-	if o.drop(key, v.same); o.counts[account] < interruptedMax {
+	o.drop(key, v.same)
+	if o.counts[account] < interruptedMax {
 		o.all[key] = append(o.all[key], entry)
 		o.counts[account]++
 	}
@@ -139,10 +141,12 @@ func (o *openViews) drop(k openViewKey, unwanted func(openView) bool) {
 		return
 	}
 	rest := slices.DeleteFunc(o.all[k], unwanted)
-	if o.all[k] = rest; len(rest) == 0 {
+	o.all[k] = rest
+	if len(rest) == 0 {
 		delete(o.all, k)
 	}
-	if o.counts[k.account] -= before - len(rest); o.counts[k.account] == 0 {
+	o.counts[k.account] -= before - len(rest)
+	if o.counts[k.account] == 0 {
 		delete(o.counts, k.account)
 	}
 }
@@ -203,7 +207,8 @@ func (c *Consumer) beginView() {
 		p := &c.progress
 		p.open, p.interrupted = state[0].openView(c.set.group.Name()), c.takenOver
 		large = c.machine.InView() && c.machine.Pending() >= largeView && FailsOver(&state[0].Config)
-		if p.sending = large; large && p.open != nil {
+		p.sending = large
+		if large && p.open != nil {
 			c.set.svc.openViews.add(c.set.group.Account(), p.open)
 		}
 	})

@@ -35,7 +35,8 @@ func (g *group) subscribe(process int, cfg api.ConsumerConfig) *ordered {
 	consumer.Normalize(&cfg, &g.config)
 	o := &ordered{g: g, cfg: cfg}
 	g.set.CreateLocal(g.machine, &api.ConsumerCreateRequest{Config: cfg}, 0, func(info *api.ConsumerInfo, err *api.Error) {
-		if o.info = info; err != nil {
+		o.info = info
+		if err != nil {
 			g.t.Fatal(err)
 		}
 	})
@@ -139,7 +140,8 @@ func TestInterruptedViewIsContinued(t *testing.T) {
 			more := o.read(random.IntN(min(12, len(want)-len(got)) + 1))
 			got, current = append(got, more...), append(current, more...)
 			state := o.lose(current)
-			if want = append(want, change(random.IntN(8))...); retains && random.IntN(2) == 0 {
+			want = append(want, change(random.IntN(8))...)
+			if retains && random.IntN(2) == 0 {
 				g.reinstall()
 			}
 			if random.IntN(2) == 0 {
@@ -221,7 +223,8 @@ func TestLostValueOfViewIsASkip(t *testing.T) {
 	g.subscribe(1, listing).lose(nil)
 	g.apply(putOf("b"))
 	o := g.subscribe(1, resumeOf(listing, 1))
-	if o.expect(3, 4); o.info.NumSkips != 1 {
+	o.expect(3, 4)
+	if o.info.NumSkips != 1 {
 		t.Errorf("%d skips", o.info.NumSkips)
 	}
 }

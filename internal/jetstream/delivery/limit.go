@@ -94,7 +94,8 @@ func (x *streamIndex) add(k watcherKey, w *remoteWatcher) {
 
 func (x *streamIndex) remove(k watcherKey) {
 	key := streamKey{k.account, k.stream}
-	if delete((*x)[key], k.name); len((*x)[key]) == 0 {
+	delete((*x)[key], k.name)
+	if len((*x)[key]) == 0 {
 		delete(*x, key)
 	}
 }

@@ -92,7 +92,8 @@ func TestRetainedWatchersMissNothing(t *testing.T) {
 		for range 200 {
 			for range 1 + random.IntN(6) {
 				key := fmt.Sprint("p", random.IntN(3), ".k", random.IntN(4))
-				if keyOf = append(keyOf, key); random.IntN(6) == 0 {
+				keyOf = append(keyOf, key)
+				if random.IntN(6) == 0 {
 					g.apply(deleteOf(key), dropOf(key))
 				} else {
 					g.apply(write(key, "", random.IntN(2000)))

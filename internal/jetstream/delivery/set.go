@@ -294,7 +294,8 @@ func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Re
 	added := false
 	defer func() {
 		if !added {
-			if c.unobserve(); c.machine != nil {
+			c.unobserve()
+			if c.machine != nil {
 				c.machine.Release()
 			}
 		}

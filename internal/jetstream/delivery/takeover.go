@@ -35,7 +35,8 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		}
 		if log != nil && consumer.IsWatcher(&w.Config) {
 			spec.FeedStart.Log = log
-			if s.planView(r, &spec, from); from <= spec.View.Revision {
+			s.planView(r, &spec, from)
+			if from <= spec.View.Revision {
 				view.hold(source, r, &spec, expired)
 			}
 		}

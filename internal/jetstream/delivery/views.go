@@ -75,14 +75,16 @@ func (b *viewBudget) add(v *heldView, limit, now int64) (expired []*heldView) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	set := v.owner.set
-	if v.older, set.newestView = set.newestView, v; v.older != nil {
+	v.older, set.newestView = set.newestView, v
+	if v.older != nil {
 		v.older.newer = v
 	}
 	v.place = b.views.PushBack(v)
 	b.recharge(v)
 	for e, spared := b.views.Front(), 0; e != v.place && b.bytes > limit && spared < viewsSearched; {
 		old := e.Value.(*heldView)
-		if e = e.Next(); b.bytes/2 <= limit && now-old.active.Load() < int64(viewStall) {
+		e = e.Next()
+		if b.bytes/2 <= limit && now-old.active.Load() < int64(viewStall) {
 			spared++
 			continue
 		}

@@ -95,7 +95,8 @@ func (s *Set) changeLog(source *stream.Stream) *changelog.Log {
 func (b *bucketLog) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.closed = true; b.log != nil {
+	b.closed = true
+	if b.log != nil {
 		b.log.Forget()
 	}
 	b.drop()
@@ -134,10 +135,12 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 		}
 		return spec, nil
 	}
-	if from = max(from, config.FirstSeq); feed {
+	from = max(from, config.FirstSeq)
+	if feed {
 		from = max(from, min(cfg.FeedSince(), r.State().LastSeq)+1)
 	}
-	if s.planView(r, &spec, from); copies {
+	s.planView(r, &spec, from)
+	if copies {
 		spec.FeedStart.Salvage(r)
 	}
 	spec.Start.Seq = min(spec.Start.Seq, max(from, spec.FeedStart.From))

@@ -102,15 +102,18 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 		d.joinBurst(g, m.Out)
 		return
 	case q.request == nil:
-		if d.stream.ReadKey(q.last, g.onIndex); !g.met.Swap(true) {
+		d.stream.ReadKey(q.last, g.onIndex)
+		if !g.met.Swap(true) {
 			return
 		}
 	case SkipsExpired(d.stream.Config(), q.request), len(q.request.MultiLast) > 0 && stream.Skippable(d.stream.Config(), false):
-		if d.stream.ReadSkipping(q.request.LastFor, g.onIndex); !g.met.Swap(true) {
+		d.stream.ReadSkipping(q.request.LastFor, g.onIndex)
+		if !g.met.Swap(true) {
 			return
 		}
 	default:
-		if d.stream.ReadNewest(q.request.LastFor, g.onIndex); !g.met.Swap(true) {
+		d.stream.ReadNewest(q.request.LastFor, g.onIndex)
+		if !g.met.Swap(true) {
 			return
 		}
 	}

@@ -48,7 +48,8 @@ func TestGetFromReplicaThatHasGone(t *testing.T) {
 	for source, want := range map[*stream.Stream]string{new(stream.Stream): statusUnavailable, cs.Machine(): statusNotFound} {
 		g := newGet()
 		g.d, g.reply, g.last, g.source = d, "reply", "S", source
-		if g.finish(nil); !strings.Contains(got, want) {
+		g.finish(nil)
+		if !strings.Contains(got, want) {
 			t.Errorf("%q, want %s", got, want)
 		}
 	}

@@ -248,7 +248,8 @@ func (s *Service) review(o *outage, now time.Time) (due map[*broker.Client]bool,
 			unregistered = append(unregistered, conn)
 		}
 		s.forgetStale(o, c, r, now)
-		if conn.LimitPingInterval(r.pingInterval()); len(r.sessions)+len(r.registering)+len(r.watches)+len(r.unserved) == 0 {
+		conn.LimitPingInterval(r.pingInterval())
+		if len(r.sessions)+len(r.registering)+len(r.watches)+len(r.unserved) == 0 {
 			delete(s.clients, c)
 		}
 	}

@@ -150,7 +150,8 @@ func (b *atomicBatches) add(m *broker.Msg, h *stream.Header, id string, why *api
 	}
 	switch {
 	case refused != nil:
-		if b.drop(key); commit == "" && m.Reply == "" {
+		b.drop(key)
+		if commit == "" && m.Reply == "" {
 			b.failed.add(key, refused)
 		}
 		return nil, refused, one != nil

@@ -71,7 +71,8 @@ func (b *atomicBatches) addCheck(one *atomicBatch, m *broker.Msg, h *stream.Head
 	if refused != nil {
 		return refused
 	}
-	if one.checked++; c.condition == nil {
+	one.checked++
+	if c.condition == nil {
 		return nil
 	}
 	if c.ofFilter && one.checksFilter { // The limit bounds the work of one command.

@@ -206,7 +206,8 @@ func (b *fastBatches) find(key batchKey, f *fastMember) (*fastBatch, *api.Error)
 	key.id = strings.Clone(key.id)
 	one := &fastBatch{key: key, fastMember: *f, every: min(f.flow, fastFlowMax)}
 	one.id = key.id
-	if b.all[one.key] = one; len(b.all) > 1 {
+	b.all[one.key] = one
+	if len(b.all) > 1 {
 		one.every = 1 // flow raises this gradually to its share.
 	}
 	one.idle = time.AfterFunc(batchIdleFor, func() { b.expire(one) })
@@ -263,8 +264,11 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 		one.waiting.numbers = append(one.waiting.numbers, f.number)
 		one.waiting.body = stream.AppendMember(one.waiting.body, m.Subject, header.RemoveFirst(m.Header, api.RequiredLevelHeader), m.Data)
 		b.hold(one, len(one.waiting.body)-before)
-	} else if b.refused(one, f.number, why); b.all[one.key] != one {
-		return
+	} else {
+		b.refused(one, f.number, why)
+		if b.all[one.key] != one {
+			return
+		}
 	}
 	if f.op == fastCommit {
 		one.ends = true

@@ -297,7 +297,8 @@ func (r *check) review(m *stream.Stream, term uint64, held map[string]bool) (due
 			ttl = sessionTTL
 		}
 		d := k.deadline(l, ttl, now)
-		if d.listed = true; l.Session() && held[l.ID] {
+		d.listed = true
+		if l.Session() && held[l.ID] {
 			d.at, d.renewed, d.ending = now.Add(ttl), true, false
 		}
 		switch {

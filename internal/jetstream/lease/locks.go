@@ -39,7 +39,8 @@ func (k *Keeper) RenewLocks(contenders []api.LockContender, done func(*api.LockR
 		// contender that has appeared since the first read has a lease that is younger than this request.
 		reply := &api.LockRenewResponse{Locks: make([]api.LockStatus, len(batch)), Epoch: m.History().ID}
 		for i, r := range batch {
-			if reply.Locks[i] = status(i); r.Err != nil { // Its expiry has been proposed.
+			reply.Locks[i] = status(i)
+			if r.Err != nil { // Its expiry has been proposed.
 				reply.Locks[i] = api.LockStatus{State: api.LockLost}
 			}
 		}

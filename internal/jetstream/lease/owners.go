@@ -58,7 +58,8 @@ func (k *Keeper) NameOwners(leases []stream.Lease, page []api.LeaseInfo, done fu
 		maps.Copy(byConn, found)
 		awaited--
 		last := awaited == 0
-		if mu.Unlock(); !last {
+		mu.Unlock()
+		if !last {
 			return
 		}
 		byID := make(map[string]*api.Writer)

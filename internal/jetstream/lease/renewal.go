@@ -64,7 +64,8 @@ func (k *Keeper) extend(m *stream.Stream, term uint64, batch []Renewal) (logged 
 	for i := range batch {
 		r := &batch[i]
 		l, ok := m.Leases().Get(r.ID)
-		if r.Err = nil; !ok {
+		r.Err = nil
+		if !ok {
 			continue
 		}
 		switch d := k.deadline(&l, l.TTL, now); {
@@ -114,7 +115,8 @@ func EncodeRenewals(batch []Renewal) []byte {
 func DecodeRenewals(request []byte) ([]Renewal, bool) {
 	batch := make([]Renewal, 0, min(len(request)/renewalBytes+1, RenewalsMax))
 	for d := (fields.Reader{B: request}); len(d.B) > 0; {
-		if batch = append(batch, Renewal{ID: string(d.Bytes()), Scope: subject.Scope(d.Bytes())}); d.Bad {
+		batch = append(batch, Renewal{ID: string(d.Bytes()), Scope: subject.Scope(d.Bytes())})
+		if d.Bad {
 			return nil, false
 		}
 	}

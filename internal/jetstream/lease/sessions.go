@@ -200,7 +200,8 @@ func matchSessions(sessions []stream.Lease, seen []sighting, now int64, held map
 	byConn, wrote := make(map[uint64]sighting, len(seen)), make(map[uint64]int64, len(sessions))
 	var open []sighting // oldest first
 	for _, c := range seen {
-		if byConn[c.conn] = c; c.open {
+		byConn[c.conn] = c
+		if c.open {
 			open = append(open, c)
 		}
 	}

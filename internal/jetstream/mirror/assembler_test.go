@@ -89,7 +89,8 @@ func TestAssemblerYieldsOnlyStatesOfTheOrigin(t *testing.T) {
 				return false
 			}
 			read = stored[i].Seq
-			if a.add(stored[i], time.Time{}); read == last {
+			a.add(stored[i], time.Time{})
+			if read == last {
 				a.reachedNewest()
 			}
 			return true

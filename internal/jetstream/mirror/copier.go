@@ -86,7 +86,8 @@ func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
 	c.units.emit = c.proposeUnit
 	_, fromBucket := kv.BucketName(source.Name)
 	if _, bucket := kv.BucketName(to.stream.Name()); bucket && fromBucket && source.Consumer == nil {
-		if c.feed.Mode = api.FeedMarkers; mirror {
+		c.feed.Mode = api.FeedMarkers
+		if mirror {
 			c.feed.Mode, c.pruner = api.FeedRevisions, &pruner{c: c, wake: make(chan struct{}, 1)}
 		}
 	}
@@ -190,7 +191,8 @@ func (c *copier) leave() {
 func (c *copier) report(err *api.Error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.err = err; err == nil {
+	c.mu.err = err
+	if err == nil {
 		c.mu.active = time.Now()
 	}
 }
@@ -235,7 +237,8 @@ func (c *copier) turn() (next, *api.Error) {
 	if c.follow != nil && c.follow.Seq > 0 {
 		c.record()
 	}
-	if c.following = c.following && !c.quiet(); c.following {
+	c.following = c.following && !c.quiet()
+	if c.following {
 		return next{after: copyHeartbeat}, nil
 	}
 	return c.copyPages(target, from)
@@ -264,7 +267,8 @@ func (c *copier) copyPages(target *stream.Stream, from originReader) (next, *api
 			return retry, unreadable(err)
 		}
 		if c.interrupted(&pg) {
-			if c.recheck(); pg.reconnected {
+			c.recheck()
+			if pg.reconnected {
 				return next{kind: nextNow}, nil
 			}
 			return retry, nil // The replica may be behind the one that reported the history.
@@ -352,7 +356,8 @@ func (c *copier) takePage(pg *page) {
 // skipped records that the origin has not sent the sequences in [c.next, through]. Without the feed, one of them may have
 // been a compacted delete marker, so the pruner must look for deleted keys that the mirror still holds.
 func (c *copier) skipped(through uint64) {
-	if c.noteMissed(through); c.next > 1 && !c.feed.live.Load() {
+	c.noteMissed(through)
+	if c.next > 1 && !c.feed.live.Load() {
 		c.pruner.sawGap(through)
 	}
 }
@@ -438,7 +443,8 @@ func (c *copier) align(target *stream.Stream, from originReader) error {
 		if err != nil {
 			return err
 		}
-		if c.next = copied + 1; c.follow != nil {
+		c.next = copied + 1
+		if c.follow != nil {
 			c.prev, c.follow.Seq = copied, copied
 		}
 	}
@@ -615,7 +621,8 @@ func (c *copier) proposalDone(result any, err error, size int) {
 func (c *copier) describe(i *api.StreamSourceInfo) {
 	c.mu.Lock()
 	active := c.mu.active
-	if i.Error = c.mu.err; i.Error == nil {
+	i.Error = c.mu.err
+	if i.Error == nil {
 		i.Error = c.mu.refused
 	}
 	c.mu.Unlock()

@@ -121,10 +121,12 @@ func (f *inflow) take(subj, reply string, block, data []byte) {
 	if s.StreamSeq <= f.end {
 		return // The copy already has this message.
 	}
-	if f.end = s.StreamSeq; s.Pending == 0 {
+	f.end = s.StreamSeq
+	if s.Pending == 0 {
 		f.tail = f.end
 	}
-	if f.bytes += len(block) + len(data); f.bytes > inflowBytesMax {
+	f.bytes += len(block) + len(data)
+	if f.bytes > inflowBytesMax {
 		f.broken = errInflowFull
 		return
 	}
@@ -145,14 +147,16 @@ func (f *inflow) takeEvent(body []byte) {
 		f.broken = errInflowFull
 	default:
 		f.count, f.fed, f.events = e.Seq, true, append(f.events, e)
-		if f.idle = e.Current; e.Current {
+		f.idle = e.Current
+		if e.Current {
 			f.end, f.behind = max(f.end, e.Revision), 0
 		}
 	}
 }
 
 func (f *inflow) dropEvents(n int) {
-	if f.events = f.events[n:]; len(f.events) == 0 {
+	f.events = f.events[n:]
+	if len(f.events) == 0 {
 		f.events, f.eventBytes = nil, 0
 	}
 }
@@ -179,7 +183,8 @@ func (f *inflow) control(reply string, block []byte) {
 		if last, err := strconv.ParseUint(string(header.Get(block, "Nats-Last-Stream")), 10, 64); err == nil && !f.named {
 			f.end = max(f.end, last)
 		}
-		if f.idle = count == f.count && (!f.named || f.behind == 0); f.idle {
+		f.idle = count == f.count && (!f.named || f.behind == 0)
+		if f.idle {
 			f.behind = 0 // The origin may have removed the messages that were pending.
 		}
 		return
@@ -192,7 +197,8 @@ func (f *inflow) control(reply string, block []byte) {
 	if waits != f.asked {
 		f.asked, f.stalls, f.probed = waits, 0, false
 	}
-	if f.stalls++; f.stalls > stallsMax && f.probed {
+	f.stalls++
+	if f.stalls > stallsMax && f.probed {
 		f.broken = api.ErrSourceConsumerStalled
 		return
 	}
@@ -221,7 +227,8 @@ func (f *inflow) page(from uint64) page {
 		pg.through = m.Seq
 	}
 	pg.through, pg.current = max(f.end, from-1), f.idle
-	if pg.blocked = f.repeats >= 2; pg.blocked {
+	pg.blocked = f.repeats >= 2
+	if pg.blocked {
 		f.repeats = 0
 	}
 	return pg

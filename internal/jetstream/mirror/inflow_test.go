@@ -35,7 +35,8 @@ func TestInflowFindsGaps(t *testing.T) {
 		"answers do not arrive": {send: func(f *inflow) {
 			for range 2 * stallsMax {
 				f.take("o", "", beat(0, 2, waits), nil)
-				if f.settled(2, 2); f.needsProbe() {
+				f.settled(2, 2)
+				if f.needsProbe() {
 					f.probeReturned()
 				}
 			}

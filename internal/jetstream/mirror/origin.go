@@ -82,7 +82,8 @@ func (o localOrigin) state(start uint64) (*api.OriginState, error) {
 		}
 		select {
 		case err := <-c.read:
-			if c.read = nil; err != nil {
+			c.read = nil
+			if err != nil {
 				return nil, errOriginSilent
 			}
 		default:
@@ -131,7 +132,8 @@ func (o localOrigin) messages(filters []string, from uint64) (pg page, err error
 
 func (o localOrigin) next(filters []string, from uint64) (m storage.Message, ok bool, err error) {
 	if o.detail != sequencesOnly {
-		if m, ok, err = o.NextOf(filters, from); o.detail == withoutValues {
+		m, ok, err = o.NextOf(filters, from)
+		if o.detail == withoutValues {
 			m.Header, m.Data = slices.Clone(m.Header), nil // The header may share the value's memory.
 		}
 		return m, ok, err
@@ -272,7 +274,8 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 	from := localOrigin{Stream: m, feed: q.Feed}
 	switch {
 	case q.State:
-		if r.State = m.OriginState(); r.State == nil {
+		r.State = m.OriginState()
+		if r.State == nil {
 			return nil, errNotYet
 		}
 	case q.KeysOnly:

@@ -39,7 +39,8 @@ func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
 	}
 	info := p.originInfo()
 	if info == nil {
-		if poll.next = time.Now().Add(pollMax); now.Sub(poll.answered) >= pollBlind {
+		poll.next = time.Now().Add(pollMax)
+		if now.Sub(poll.answered) >= pollBlind {
 			poll.answered = now
 			p.sawGap(current)
 		}

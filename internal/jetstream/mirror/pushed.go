@@ -344,7 +344,8 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 	if r.Config == nil {
 		return errors.New("the consumer create response has no configuration")
 	}
-	if o.identity, o.origin = identityOf(header), nil; r.Origin != nil && r.Origin.History.Valid() {
+	o.identity, o.origin = identityOf(header), nil
+	if r.Origin != nil && r.Origin.History.Valid() {
 		o.origin = r.Origin
 	}
 	o.request, o.info = subj, ""
@@ -389,7 +390,8 @@ func (o *pushedOrigin) starts(after, pending uint64) {
 	defer o.mu.Unlock()
 	o.mu.heard = time.Now()
 	f := &o.mu.inflow
-	if f.starts(after, o.durable); f.count == 0 {
+	f.starts(after, o.durable)
+	if f.count == 0 {
 		f.behind = pending
 	}
 }

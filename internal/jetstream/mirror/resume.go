@@ -68,7 +68,8 @@ func (c *copier) copiedInto(target *stream.Stream) (p copied, err error) {
 	if p.Followed, err = target.Followed(c.key); err != nil || !c.mirror {
 		return p, err
 	}
-	if p.seq = target.State().LastSeq; !c.checked && c.source.Consumer == nil {
+	p.seq = target.State().LastSeq
+	if !c.checked && c.source.Consumer == nil {
 		p.newest, _, err = target.Last(">")
 	}
 	return p, err
@@ -105,7 +106,8 @@ func (c *copier) resume(target *stream.Stream, from originReader) (seq uint64, e
 		outdated = outdated || p.History == nil || p.History.ID != f.History.ID
 	}
 	outdated = c.placeFeed(&p, seq, &f.Followed) || outdated
-	if c.follow = nil; outdated && c.records {
+	c.follow = nil
+	if outdated && c.records {
 		c.follow = f
 	}
 	return seq, nil

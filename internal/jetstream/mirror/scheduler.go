@@ -215,7 +215,8 @@ func (t *task) move(state taskState, to *list.List) {
 	if t.queue != nil {
 		t.queue.Remove(t.element)
 	}
-	if t.state, t.queue, t.element = state, to, nil; to != nil {
+	t.state, t.queue, t.element = state, to, nil
+	if to != nil {
 		t.element = to.PushBack(t)
 	}
 }
@@ -278,7 +279,8 @@ func (s *scheduler) detach(t *task, reason waitReason) bool {
 // schedule plans the next turn of a task that has just had one.
 func (s *scheduler) schedule(t *task, n next) {
 	failed := n.kind == nextRetry || n.kind == nextMissing
-	if t.retries++; !failed || t.urgent {
+	t.retries++
+	if !failed || t.urgent {
 		t.retries = 0
 	}
 	t.extra = n.cost
@@ -293,7 +295,8 @@ func (s *scheduler) schedule(t *task, n next) {
 		s.pace(t)
 	default:
 		t.move(sleeping, nil)
-		if t.due = time.Now().Add(n.after); t.timer == nil {
+		t.due = time.Now().Add(n.after)
+		if t.timer == nil {
 			t.timer = time.AfterFunc(n.after, func() { s.expired(t) })
 		} else {
 			t.timer.Reset(n.after)
@@ -328,7 +331,8 @@ func (s *scheduler) pace(t *task) {
 	if t.retries > promptRetries {
 		p = &s.retries
 	}
-	if t.move(paced, &p.queue); !p.armed {
+	t.move(paced, &p.queue)
+	if !p.armed {
 		s.release(p)
 	}
 }
@@ -344,7 +348,8 @@ func (s *scheduler) release(p *pacer) {
 		p.spent = p.spent.Add(time.Duration(t.cost+t.extra) * p.interval)
 		s.makeReady(t)
 	}
-	if p.armed = p.queue.Len() > 0; p.armed {
+	p.armed = p.queue.Len() > 0
+	if p.armed {
 		time.AfterFunc(paceTick, func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()

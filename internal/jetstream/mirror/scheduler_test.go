@@ -95,7 +95,8 @@ func TestPollsAndRetriesStayWithinTheBudget(t *testing.T) {
 		}
 		before := busy.Load()
 		c.wakeAll(origin)
-		if synctest.Wait(); busy.Load() != before+1 {
+		synctest.Wait()
+		if busy.Load() != before+1 {
 			t.Error("new messages wait for the budget")
 		}
 	})
@@ -136,7 +137,8 @@ func TestWaitingTurnsAreBoundedAndOccupyNoWorker(t *testing.T) {
 			c.start("O", &turns, wait(waitConsumer))
 		}
 		c.start("O", &turns, wait(waitPage))
-		if synctest.Wait(); turns.Load() != detachedMax+11 || waiting.Load() != detachedMax+1 {
+		synctest.Wait()
+		if turns.Load() != detachedMax+11 || waiting.Load() != detachedMax+1 {
 			t.Errorf("%d turns began, and %d wait", turns.Load(), waiting.Load())
 		}
 	})

@@ -74,7 +74,8 @@ func TestConsoleAndCommandImportAlike(t *testing.T) {
 		prepare("console-"+name, c)
 		prepare(name, c)
 		cmd := cleat("kv", "import", name, "-", "--force")
-		if cmd.Stdin = strings.NewReader(c.File); c.Prune {
+		cmd.Stdin = strings.NewReader(c.File)
+		if c.Prune {
 			cmd.Args = append(cmd.Args, "--prune", ">")
 		}
 		said, _ := cmd.CombinedOutput() // Some cases are refused.

@@ -39,7 +39,8 @@ func (c *contender) keep(ctx context.Context, l *Lock) {
 		}
 		l.extend(c.renewed())
 		if c.interrupted && time.Since(l.renewed()) < c.TTL/renewalsPerTTL { // A due renewal comes first.
-			if c.interrupted = c.attempts.Do(ctx, c.checkHistory) != nil; !c.interrupted {
+			c.interrupted = c.attempts.Do(ctx, c.checkHistory) != nil
+			if !c.interrupted {
 				continue
 			}
 		}

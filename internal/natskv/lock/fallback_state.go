@@ -131,7 +131,8 @@ func newState(ctx context.Context, b *natskv.Bucket, key string) (*state, error)
 			b.Follow(ctx, natskv.WatchOptions{Filter: filter}, func(e *natskv.Entry, err error) {
 				if e == nil { // Report an interruption when the next watch has delivered its initial values.
 					resumed := failed && err == nil
-					if failed = err != nil; !resumed {
+					failed = err != nil
+					if !resumed {
 						return
 					}
 				}

@@ -76,7 +76,8 @@ func observe(ctx context.Context, b *natskv.Bucket, key string, fn func(Leader) 
 			return cmp.Or(ctx.Err(), context.Cause(watching))
 		}
 		leader, left := observedLeader(seen[key], seen[key+guardSuffix])
-		if expires = nil; left > 0 {
+		expires = nil
+		if left > 0 {
 			followGuard()
 			expires = time.After(left)
 		}

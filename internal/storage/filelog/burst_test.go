@@ -50,12 +50,14 @@ func TestLoadNewest(t *testing.T) {
 				_, err := tx.Erase(st.Last)
 				check(err)
 			}
-			if changed[subject] = 0; rng.IntN(10) > 0 {
+			changed[subject] = 0
+			if rng.IntN(10) > 0 {
 				check(tx.Append(storage.Message{Seq: seq, Time: int64(seq), Subject: subject, Data: value(seq)}))
 				changed[subject] = seq
 			}
 		}
-		if read(); round%7 == 0 {
+		read()
+		if round%7 == 0 {
 			tx.Discard()
 			continue
 		}
@@ -85,7 +87,8 @@ func TestLoadNewest(t *testing.T) {
 		t.Errorf("an idle engine caches %d bytes", n)
 	}
 	read()
-	if check(e.Close()); store.bursts.Load() != 0 {
+	check(e.Close())
+	if store.bursts.Load() != 0 {
 		t.Errorf("a closed engine caches %d bytes", store.bursts.Load())
 	}
 }
@@ -126,7 +129,8 @@ func TestFullBurstCacheStartsOverAndDamageIsReported(t *testing.T) {
 		t.Fatalf("the cache has %d stretches, want the first one", len(e.burst.stretches))
 	}
 	e.burst.misses.Store(burstMissesMax - 1)
-	if read("k.100"); !read("k.100") || read("k.1") {
+	read("k.100")
+	if !read("k.100") || read("k.1") {
 		t.Fatal("a full cache does not follow the reads")
 	}
 

@@ -30,7 +30,8 @@ func (d *leafDecoders) start(kind byte, payload, buf []byte, offset int64) (free
 		defer close(f.done)
 		f.leaves, f.err = d.loader.Decode(kind, payload)
 	}()
-	if d.pending = append(d.pending, f); len(d.pending) == decodersMax {
+	d.pending = append(d.pending, f)
+	if len(d.pending) == decodersMax {
 		free = d.pending[0].buf
 	}
 	return free, d.addUntil(decodersMax - 1)
@@ -40,7 +41,8 @@ func (d *leafDecoders) start(kind byte, payload, buf []byte, offset int64) (free
 func (d *leafDecoders) addUntil(left int) error {
 	for ; len(d.pending) > left; d.pending = d.pending[1:] {
 		f := d.pending[0]
-		if <-f.done; f.err == nil {
+		<-f.done
+		if f.err == nil {
 			f.err = d.loader.Add(f.leaves)
 		}
 		if f.err != nil {

@@ -87,7 +87,8 @@ func (p *pagedEngine) expect(reader storage.Reader, model map[string]string, pre
 			want = append(want, key+"="+model[key])
 		}
 	}
-	if p.must(reader.Err()); !slices.Equal(got, want) {
+	p.must(reader.Err())
+	if !slices.Equal(got, want) {
 		p.t.Fatalf("prefix %q from %q:\n got %.30q\nwant %.30q", prefix, from, got, want)
 	}
 }
@@ -137,7 +138,8 @@ func TestPagedRecordsMatchModel(t *testing.T) {
 				writes := 0
 				p.fs.SetHook(func(op simfs.Op) error {
 					if op.Kind == "write" {
-						if writes++; writes > step%2 {
+						writes++
+						if writes > step%2 {
 							return syscall.ENOSPC
 						}
 					}
@@ -160,7 +162,8 @@ func TestPagedRecordsMatchModel(t *testing.T) {
 			tx.DeleteAux(key)
 		}
 		p.must(tx.Commit(tx.Applied()))
-		if p.settle(); len(p.pagedBlocks()) > 0 || p.View().AuxMemory() != 0 || p.View().pending != 0 {
+		p.settle()
+		if len(p.pagedBlocks()) > 0 || p.View().AuxMemory() != 0 || p.View().pending != 0 {
 			t.Fatalf("seed %d: an empty engine has %d blocks and %d bytes of records", seed, len(p.pagedBlocks()), p.View().AuxMemory())
 		}
 	}
@@ -179,13 +182,15 @@ func (p *pagedEngine) fill(from, to int) {
 func TestRetainedRecordsLeaveMemoryOnceAllowed(t *testing.T) {
 	p := openPaged(t, simfs.New(1, simfs.Strict), false, map[string]string{})
 	p.fill(0, 2000)
-	if p.settle(); len(p.pagedBlocks()) > 0 {
+	p.settle()
+	if len(p.pagedBlocks()) > 0 {
 		t.Fatal("the engine wrote blocks that an older release cannot read")
 	}
 	unpaged := p.View().AuxMemory()
 	p.allow = true
 	p.settle()
-	if p.fill(2000, 4000); p.View().AuxMemory() > unpaged/10 {
+	p.fill(2000, 4000)
+	if p.View().AuxMemory() > unpaged/10 {
 		t.Errorf("twice the records take %d bytes of memory, against %d without paging", p.View().AuxMemory(), unpaged)
 	}
 
@@ -202,7 +207,8 @@ func TestRetainedRecordsLeaveMemoryOnceAllowed(t *testing.T) {
 	for _, b := range p.pagedBlocks() {
 		size += b.size
 	}
-	if p.expectAll(); size > 600<<10 {
+	p.expectAll()
+	if size > 600<<10 {
 		t.Errorf("200 KiB of records take %d KiB", size>>10)
 	}
 }
@@ -283,7 +289,8 @@ func TestTrickleOfChangesPostponesLap(t *testing.T) {
 		tx := p.Begin()
 		tx.DeleteAux(fmt.Sprintf("%s%06d", storage.AuxBulk, i))
 		p.must(tx.Commit(tx.Applied()))
-		if p.planLap(); (p.upkeep.laps > 0) != (i == lapSkipsMax) {
+		p.planLap()
+		if (p.upkeep.laps > 0) != (i == lapSkipsMax) {
 			t.Fatalf("call %d planned %d laps", i, p.upkeep.laps)
 		}
 	}

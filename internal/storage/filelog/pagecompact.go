@@ -29,7 +29,8 @@ type pageUpkeep struct {
 // compactPaged does a bounded amount of work on the paged records, and reports whether there is more.
 func (e *Engine) compactPaged() (more bool, err error) {
 	u := &e.upkeep
-	if u.calls++; u.calls >= lapCalls && u.laps == 0 {
+	u.calls++
+	if u.calls >= lapCalls && u.laps == 0 {
 		u.calls = 0
 		e.planLap()
 	}
@@ -89,7 +90,8 @@ func (e *Engine) planLap() {
 	u.pending, u.skips = 0, 0
 	_, _, tombstones := v.firstAux(auxDead, "")
 	if tombstones || e.upkeep.evacuated || v.pending > e.tuning.pendingBytesMin && e.mayPage(v) {
-		if e.upkeep.laps, e.upkeep.evacuated = 1, false; e.pager.cursor != "" {
+		e.upkeep.laps, e.upkeep.evacuated = 1, false
+		if e.pager.cursor != "" {
 			e.upkeep.laps++
 		}
 	}
@@ -158,7 +160,8 @@ func (e *Engine) evacuate(c *compaction) error {
 	if unreadable != nil { // The record may be garbage. Otherwise a read or the scrubber reports the corruption.
 		e.report("compaction skipped the rest of a block of retained records: " + unreadable.Error())
 	}
-	if c.at = next; c.at >= c.size || unreadable != nil {
+	c.at = next
+	if c.at >= c.size || unreadable != nil {
 		c.b.evacuated = true
 		e.upkeep.victim, e.upkeep.evacuated = nil, e.upkeep.evacuated || c.b.kind == valueBlock
 	}

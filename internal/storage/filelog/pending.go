@@ -30,14 +30,16 @@ func (it *pendingIterator) load(from string) {
 		it.keys, it.values = append(it.keys, key), append(it.values, value)
 		return len(it.keys) < it.at+pendingReadAhead
 	})
-	if it.key = lastBound; it.at < len(it.keys) {
+	it.key = lastBound
+	if it.at < len(it.keys) {
 		it.key = it.keys[it.at][len(it.prefix):]
 	}
 }
 
 // take returns the current value and advances.
 func (it *pendingIterator) take() []byte {
-	if it.at++; it.at == len(it.keys) {
+	it.at++
+	if it.at == len(it.keys) {
 		it.load(it.key + "\x00")
 	} else {
 		it.key = it.keys[it.at][len(it.prefix):]

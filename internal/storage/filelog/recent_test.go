@@ -45,7 +45,8 @@ func TestRecentRecords(t *testing.T) {
 				cached++
 			}
 			old, err := tx.Exchange(m)
-			if check(err); old.Seq != st.Last || old.Subject != m.Subject || !bytes.Equal(old.Data, message(st.Last, 0).Data) {
+			check(err)
+			if old.Seq != st.Last || old.Subject != m.Subject || !bytes.Equal(old.Data, message(st.Last, 0).Data) {
 				t.Fatalf("Exchange returned revision %d of %s, want %d of %s", old.Seq, old.Subject, st.Last, m.Subject)
 			}
 		}
@@ -75,16 +76,19 @@ func TestRecentRecords(t *testing.T) {
 		t.Errorf("only %d messages came from the cache", cached)
 	}
 	check(e.Checkpoint())
-	if e.rest(); e.recent.bytes == 0 {
+	e.rest()
+	if e.recent.bytes == 0 {
 		t.Error("a short pause emptied the cache")
 	}
-	if e.rest(); e.recent.bytes != 0 {
+	e.rest()
+	if e.recent.bytes != 0 {
 		t.Errorf("the cache of an idle engine holds %d bytes", e.recent.bytes)
 	}
 	e.recent.limit = 1 << 20
 	tx := e.begin()
 	check(tx.Append(message(tx.State().LastSeq+1, keys)))
-	if check(tx.Commit(storage.Applied{Index: 1000, Term: 1})); e.recent.limit != 0 {
+	check(tx.Commit(storage.Applied{Index: 1000, Term: 1}))
+	if e.recent.limit != 0 {
 		t.Error("the cache is still on after a change without the hint")
 	}
 }

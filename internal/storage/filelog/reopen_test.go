@@ -20,7 +20,8 @@ func TestOpenAgainAfterFailure(t *testing.T) {
 		}
 		calls := 0
 		disk.SetHook(func(simfs.Op) error {
-			if calls++; calls > step {
+			calls++
+			if calls > step {
 				return errors.New("the disk does not answer")
 			}
 			return nil

@@ -112,7 +112,8 @@ func (t *tx) spill() (lapped bool, err error) {
 		return false, err
 	}
 	p.cursor = s.cursor
-	if p.lapBytes += int64(len(s.out[pageBlock].buf)); lapped {
+	p.lapBytes += int64(len(s.out[pageBlock].buf))
+	if lapped {
 		p.lapBytes, p.lastLapBytes = 0, p.lapBytes
 	}
 	return lapped, nil
@@ -200,7 +201,8 @@ func (s *spillStep) rewrite(key string) error {
 	pageBytes := s.t.e.tuning.pageBytes
 	for {
 		bound, at, ok := s.t.pageFor(key)
-		if s.old.B = nil; !ok {
+		s.old.B = nil
+		if !ok {
 			bound = lastBound
 		} else {
 			s.read = slices.Grow(s.read[:0], int(at.Len))
@@ -264,7 +266,8 @@ func (s *spillStep) take(key string) {
 		return
 	}
 	value := s.values.take()
-	if s.bytes += index.AuxMemoryOf(key, value); len(value) <= inlineBytesMax {
+	s.bytes += index.AuxMemoryOf(key, value)
+	if len(value) <= inlineBytesMax {
 		s.ref = append(append(s.ref[:0], refInline), value...)
 	} else {
 		s.ref = appendLoc(append(s.ref[:0], refBlock), s.add(valueBlock, key, value))
@@ -282,7 +285,8 @@ func (s *spillStep) emit(bound string, n int) {
 	}
 	s.piece.reset()
 	for r := (pageReader{Reader: fields.Reader{B: s.merged.buf}}); r.next(); {
-		if s.piece.add(r.key, r.ref); len(s.piece.buf) > len(s.merged.buf)/n && len(r.B) > len(s.merged.buf)/n/4 {
+		s.piece.add(r.key, r.ref)
+		if len(s.piece.buf) > len(s.merged.buf)/n && len(r.B) > len(s.merged.buf)/n/4 {
 			s.addPage(string(r.key), s.piece.buf)
 			s.piece.reset()
 		}
@@ -304,7 +308,8 @@ func (s *spillStep) apply() error {
 		if err := out.b.writeAt(out.buf, out.b.size); err != nil {
 			return errors.Join(errSpillPostponed, err)
 		}
-		if out.b.size += int64(len(out.buf)); t.block(out.b.number) == nil {
+		out.b.size += int64(len(out.buf))
+		if t.block(out.b.number) == nil {
 			t.blocks = t.with(out.b)
 		}
 	}

@@ -117,7 +117,8 @@ func (t *auxTree) set(key string, value []byte, stamp uint64) {
 	var item auxItem
 	for level := t.depth; level > 0; level-- {
 		i := n.childFor(key)
-		if prefetchNode(n.slot(i).child); level == 1 {
+		prefetchNode(n.slot(i).child)
+		if level == 1 {
 			item = t.arena.item(key, value) // The leaf arrives in the CPU cache meanwhile.
 		}
 		if child := t.own(&n.slot(i).child); child.len() == auxFanout {

@@ -88,7 +88,8 @@ func TestAuxTreeMatchesModel(t *testing.T) {
 		for key := range want { // order: all are deleted
 			x.DeleteAux(key)
 		}
-		if checkAux(t, rng, x, nil, 0); x.aux.bulk.depth+x.aux.tombstones.depth+x.aux.rest.depth != 0 {
+		checkAux(t, rng, x, nil, 0)
+		if x.aux.bulk.depth+x.aux.tombstones.depth+x.aux.rest.depth != 0 {
 			t.Fatalf("the empty trees have depths %d and %d", x.aux.bulk.depth, x.aux.rest.depth)
 		}
 	}
@@ -103,7 +104,8 @@ func checkAux(t *testing.T, rng *rand.Rand, x *Index, want auxModel, clock uint6
 		if value, ok := x.Aux(key); !ok || string(value) != want[key].value {
 			t.Fatalf("Aux(%q) = %q, %v; want %q", key, value, ok, want[key].value)
 		}
-		if bytes += int64(len(newAuxItem(key, []byte(want[key].value)))); want[key].clock > clock {
+		bytes += int64(len(newAuxItem(key, []byte(want[key].value))))
+		if want[key].clock > clock {
 			changed = append(changed, key)
 		}
 	}

@@ -68,7 +68,8 @@ func (a *auxWrites) release() {
 
 // SetAux stores an auxiliary record.
 func (t *writing) SetAux(key string, value []byte) {
-	if t.writeAux(key, value, false); strings.HasPrefix(key, storage.AuxBulk) {
+	t.writeAux(key, value, false)
+	if strings.HasPrefix(key, storage.AuxBulk) {
 		t.bulk += int64(len(key) + len(value))
 	}
 }

@@ -34,7 +34,8 @@ func TestUnreadableInputDelaysFailingCompactions(t *testing.T) {
 		read := func() { _, _ = table.ReadAt(make([]byte, 5), 0) }
 		expect := func(what string, f func(), want time.Duration) {
 			began := time.Now()
-			if f(); time.Since(began) != want {
+			f()
+			if time.Since(began) != want {
 				t.Errorf("%s took %s, want %s", what, time.Since(began), want)
 			}
 		}

@@ -41,7 +41,8 @@ func newBulkSpans(memTableBytes uint64) *bulkSpans {
 func (s *bulkSpans) wrote(k keyed, n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.written[k] += n; s.mu.written[k] >= s.bytesMin {
+	s.mu.written[k] += n
+	if s.mu.written[k] >= s.bytesMin {
 		s.mu.until[k] = s.mu.flushes + bulkFlushes
 	}
 }

@@ -56,7 +56,8 @@ func TestBulkRecordsHaveOwnTables(t *testing.T) {
 				if !bytes.HasPrefix(table.Smallest.UserKey, prefix) || !bytes.HasPrefix(table.Largest.UserKey, prefix) {
 					continue
 				}
-				if own++; e != heavy {
+				own++
+				if e != heavy {
 					t.Errorf("engine %s has its own table for two records", e.name)
 				}
 			}

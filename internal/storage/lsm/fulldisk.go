@@ -50,7 +50,8 @@ type spaceWaitFile struct {
 func (f spaceWaitFile) Write(b []byte) (written int, err error) {
 	for {
 		n, err := f.File.Write(bytes.Clone(b[written:])) // A vfs.File may modify its argument.
-		if written += n; !f.fs.awaitSpace(err) {
+		written += n
+		if !f.fs.awaitSpace(err) {
 			return written, err
 		}
 	}

@@ -33,10 +33,12 @@ func (e *Engine) Squeeze(full bool) error {
 	for level, tables := range levels {
 		for i := range tables {
 			t := &tables[i]
-			if size += t.Size; level == len(levels)-1 || t.TableStats.NumDeletions == 0 {
+			size += t.Size
+			if level == len(levels)-1 || t.TableStats.NumDeletions == 0 {
 				continue
 			}
-			if garbage += deletedBytes(t); best == nil || deletedBytes(t) > deletedBytes(best) {
+			garbage += deletedBytes(t)
+			if best == nil || deletedBytes(t) > deletedBytes(best) {
 				best = t
 			}
 		}

@@ -30,7 +30,8 @@ func (t *tx) settle() {
 	for _, u := range t.uses {
 		emptied = emptied || u.n <= 0 && unused(u.chunk)
 	}
-	if t.uses = t.uses[:0]; !emptied {
+	t.uses = t.uses[:0]
+	if !emptied {
 		return
 	}
 	kept := make([]*chunk, 0, len(t.chunks))
@@ -74,7 +75,8 @@ func (e *Engine) nextSparse(v *view, h *head) *chunk {
 
 // empty moves the live records of a chunk to the end of the log, and drops the chunk. The change must be settled.
 func (t *tx) empty(c *chunk) {
-	if t.head.searched = c.number; c == t.head.open {
+	t.head.searched = c.number
+	if c == t.head.open {
 		t.closeChunk()
 	}
 	left := t.e.live[c.number]
@@ -82,7 +84,8 @@ func (t *tx) empty(c *chunk) {
 	for at := uint32(0); left > 0; {
 		r, n := nextRecord(c.buf[at:])
 		from := index.Loc{Block: c.number, Offset: at, Len: uint32(n)}
-		if at += from.Len; !t.IsAt(r.seq, from) {
+		at += from.Len
+		if !t.IsAt(r.seq, from) {
 			continue
 		}
 		to := t.room(n)

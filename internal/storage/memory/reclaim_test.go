@@ -75,7 +75,8 @@ func expectFrozen(t *testing.T, frozen storage.Frozen, want map[string]storage.M
 	t.Helper()
 	found := 0
 	err := frozen.Walk(func(m *storage.Message) error {
-		if found++; m.Seq != want[m.Subject].Seq || !bytes.Equal(m.Data, want[m.Subject].Data) {
+		found++
+		if m.Seq != want[m.Subject].Seq || !bytes.Equal(m.Data, want[m.Subject].Data) {
 			return fmt.Errorf("key %s has changed", m.Subject)
 		}
 		return nil

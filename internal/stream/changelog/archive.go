@@ -218,7 +218,8 @@ func (a *Archive) decode(seq uint64, b []byte) (rec Record, ok bool) {
 	if header := d.Bytes(); len(header) > 0 {
 		rec.Header = header
 	}
-	if rec.Data = d.B; d.Bad {
+	rec.Data = d.B
+	if d.Bad {
 		a.fail(fmt.Errorf("%w: revision %d", errArchive, seq))
 	}
 	for i := range a.masks {

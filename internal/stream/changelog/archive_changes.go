@@ -38,7 +38,8 @@ func (s *changeSearch) exhausted() bool {
 }
 
 func (s *changeSearch) examine(rec *Record) {
-	if s.examined, s.bytes = s.examined+1, s.bytes+rec.bytes(); s.set.Match(rec.Subject) {
+	s.examined, s.bytes = s.examined+1, s.bytes+rec.bytes()
+	if s.set.Match(rec.Subject) {
 		s.found = append(s.found, rec.Seq)
 	}
 }
@@ -75,7 +76,8 @@ func (a *Archive) LastChanges(filters []string, from, to uint64, limit int, fn f
 	s := changeSearch{Archive: a, filters: filters, set: subject.NewSet(filters)}
 	step := func(low, high uint64) {
 		for seq, subj, ok := a.r.NextSeq(nil, low); ok && seq <= high; seq, subj, ok = a.r.NextSeq(nil, seq+1) {
-			if s.examined++; s.set.Match(subj) {
+			s.examined++
+			if s.set.Match(subj) {
 				stored = append(stored, seq)
 			}
 		}
@@ -86,7 +88,8 @@ func (a *Archive) LastChanges(filters []string, from, to uint64, limit int, fn f
 	for rest >= from && len(stored)+len(s.found) < limit && !s.exhausted() {
 		before := s.examined
 		low := rest - min(rest-from, backwardStep-1)
-		if step(low, rest); s.examined > before {
+		step(low, rest)
+		if s.examined > before {
 			rest = low - 1
 		} else { // Skip the gap, which after a restore is huge.
 			rest = max(lastBefore(from, low, a.nextStored), lastBefore(from, low, s.nextRetained))
@@ -109,7 +112,8 @@ func (a *Archive) LastChanges(filters []string, from, to uint64, limit int, fn f
 		if _, inEngine := slices.BinarySearch(stored, seq); !a.deliver(seq, !inEngine, fn) {
 			return seq
 		}
-		if limit--; limit == 0 {
+		limit--
+		if limit == 0 {
 			return seq - 1
 		}
 	}
@@ -146,7 +150,8 @@ func (s *changeSearch) scan(from, to uint64, enough func() bool) uint64 {
 	}
 	s.records(from, func(rec *Record) bool {
 		if rec.Seq <= to {
-			if s.examine(rec); enough() {
+			s.examine(rec)
+			if enough() {
 				to = rec.Seq
 			}
 		}
@@ -188,7 +193,8 @@ func (s *changeSearch) keys(records uint64) (keys []string, ok bool) {
 		return left >= 0
 	}
 	budget := left
-	if s.r.Subjects(s.filters, "", func(subj string, _ storage.SubjectState) bool { return add(subj) }); left < 0 {
+	s.r.Subjects(s.filters, "", func(subj string, _ storage.SubjectState) bool { return add(subj) })
+	if left < 0 {
 		return nil, false
 	}
 	left = budget // Most keys are in both places.
@@ -228,7 +234,8 @@ func (s *changeSearch) lastByKey(keys []string, from, to uint64, limit int) (sto
 			return false
 		}
 		at, _ := slices.BinarySearch(*newest, seq)
-		if *newest = slices.Insert(*newest, at, seq); len(*newest) > limit {
+		*newest = slices.Insert(*newest, at, seq)
+		if len(*newest) > limit {
 			*newest = (*newest)[1:]
 			from = max(from, (*newest)[0])
 		}

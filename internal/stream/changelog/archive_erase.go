@@ -80,7 +80,8 @@ func (w *Writer) advance(e *erasure) bool {
 	var keys []string
 	for listed := false; w.eraseBudget > 0; w.eraseBudget-- {
 		if e.next > 0 {
-			if w.eraseKey(e); e.next > 0 {
+			w.eraseKey(e)
+			if e.next > 0 {
 				return false
 			}
 		}

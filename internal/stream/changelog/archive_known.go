@@ -22,7 +22,8 @@ func (a *Archive) SearchLosses() *LossSearch { return &LossSearch{a: a, budget: 
 // it has not examined. from must be positive, and above the previous call's to.
 func (s *LossSearch) First(from, to uint64) uint64 {
 	for seq := from; seq <= to; seq++ {
-		if s.budget--; s.budget < 0 || !s.isStored(seq) && !s.isRetained(seq) {
+		s.budget--
+		if s.budget < 0 || !s.isStored(seq) && !s.isRetained(seq) {
 			return seq
 		}
 	}

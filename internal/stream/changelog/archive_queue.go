@@ -70,7 +70,8 @@ func (a *Archive) decodeBatch(b *batch, key string, value []byte) bool {
 		r.time += d.Varint()
 		r.linked = d.Uvarint()
 	}
-	if b.first = numberOf(key) + 1 - uint64(len(b.removals)); d.Bad {
+	b.first = numberOf(key) + 1 - uint64(len(b.removals))
+	if d.Bad {
 		a.fail(fmt.Errorf("%w: batch %d", errArchive, numberOf(key)))
 		b.removals = nil
 	}
@@ -85,7 +86,8 @@ func (w *Writer) readAhead() {
 	w.ahead = make([]batch, 0, aheadMax)
 	w.r.AuxFrom(auxBatch, batchKey(w.headAfter, w.head), func(key string, value []byte) bool {
 		b := &w.scratch
-		if b.removals = b.removals[:0]; !w.decodeBatch(b, key, value) {
+		b.removals = b.removals[:0]
+		if !w.decodeBatch(b, key, value) {
 			return false
 		}
 		w.ahead = append(w.ahead, batch{b.first, slices.Clone(b.removals)})
@@ -116,7 +118,8 @@ func (w *Writer) enqueue(r removal) {
 	if w.head == w.tail {
 		w.headTime = r.time
 	}
-	if w.tail++; !w.Linked {
+	w.tail++
+	if !w.Linked {
 		w.buf = binary.AppendUvarint(w.buf[:0], r.seq)
 		w.tx.SetAux(numbered(auxQueue, w.tail-1), w.buf)
 		return
@@ -124,7 +127,8 @@ func (w *Writer) enqueue(r removal) {
 	if len(w.unsaved.removals) == 0 {
 		w.unsaved.first = w.tail - 1
 	}
-	if w.unsaved.removals = append(w.unsaved.removals, r); len(w.unsaved.removals) == batchMax {
+	w.unsaved.removals = append(w.unsaved.removals, r)
+	if len(w.unsaved.removals) == batchMax {
 		w.saveBatch()
 	}
 }
@@ -163,9 +167,12 @@ func (w *Writer) peek() (removal, bool) {
 func (w *Writer) dequeue(r removal) {
 	if !w.batched() {
 		w.tx.DeleteAux(numbered(auxQueue, w.head))
-	} else if w.headAfter = r.after; w.head+1 == w.ahead[0].end() {
-		w.tx.DeleteAux(w.ahead[0].key())
-		w.ahead = w.ahead[1:]
+	} else {
+		w.headAfter = r.after
+		if w.head+1 == w.ahead[0].end() {
+			w.tx.DeleteAux(w.ahead[0].key())
+			w.ahead = w.ahead[1:]
+		}
 	}
 	w.head++
 }

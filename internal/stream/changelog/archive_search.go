@@ -55,7 +55,8 @@ func (f *finder) scan(end uint64) {
 	set := subject.NewSet(f.filters)
 	f.a.records(f.next, func(rec *Record) bool {
 		if rec.Seq < end && (len(f.filters) == 0 || set.Match(rec.Subject)) && !f.a.omits(rec) {
-			if f.found, f.bytes = append(f.found, rec.Seq), f.bytes+rec.bytes(); f.satisfied() {
+			f.found, f.bytes = append(f.found, rec.Seq), f.bytes+rec.bytes()
+			if f.satisfied() {
 				end = rec.Seq + 1
 			}
 		}
@@ -66,7 +67,8 @@ func (f *finder) scan(end uint64) {
 		if !ok || seq >= end {
 			break
 		}
-		if f.found, from = append(f.found, seq), seq+1; n == f.want {
+		f.found, from = append(f.found, seq), seq+1
+		if n == f.want {
 			end = from
 		}
 	}
@@ -80,7 +82,8 @@ func (f *finder) scan(end uint64) {
 func (f *finder) byKey(budget int64) bool {
 	var keys []string
 	visit := func(subj string, st storage.SubjectState) bool {
-		if budget--; st.Last >= f.next {
+		budget--
+		if st.Last >= f.next {
 			keys, budget = append(keys, subj), budget-3*seekCost
 		}
 		return budget >= 0
@@ -122,7 +125,8 @@ type indexCursor struct {
 }
 
 func (c *indexCursor) Seek(subj string) (ok bool) {
-	if *c.budget -= seekCost; *c.budget < 0 {
+	*c.budget -= seekCost
+	if *c.budget < 0 {
 		return false
 	}
 	c.a.r.AuxFrom(auxKey, auxKey+escape(subj), func(key string, _ []byte) bool {
@@ -146,7 +150,8 @@ func (a *Archive) Count(filters []string, from uint64) (n, first uint64, inside 
 		first, _, _ = a.r.NextSeq(filters, from)
 	}
 	f := finder{a: a, filters: filters, want: countMax, next: from}
-	if f.run(); len(f.found) > 0 && (first == 0 || f.found[0] < first) {
+	f.run()
+	if len(f.found) > 0 && (first == 0 || f.found[0] < first) {
 		first = f.found[0]
 	}
 	if end := a.r.State().LastSeq + 1; f.next < end {
@@ -188,7 +193,8 @@ func (p *Plan) load(a *Archive, filters []string, i int) storage.Message {
 		if i == len(p.seqs) {
 			f := finder{a: a, filters: filters, stored: true, want: planMax, next: p.end}
 			f.run()
-			if p.seqs, p.end = append(p.seqs, f.found...), f.next; i == len(p.seqs) {
+			p.seqs, p.end = append(p.seqs, f.found...), f.next
+			if i == len(p.seqs) {
 				break
 			}
 		}

@@ -49,7 +49,8 @@ func NewWriter(tx storage.Tx, w *Window) *Writer {
 // release clears the Writer, except for its empty buffers, and returns it to the pool.
 func (w *Writer) release() {
 	buf, key, unsaved := w.buf, w.key, w.unsaved.removals[:0]
-	if *w = (Writer{}); cap(buf)+cap(key) <= pooledBytesMax {
+	*w = (Writer{})
+	if cap(buf)+cap(key) <= pooledBytesMax {
 		w.buf, w.key = buf, key
 	}
 	w.unsaved.removals = unsaved
@@ -95,7 +96,8 @@ func (w *Writer) Add(rec *Record, consecutive bool) {
 	} else {
 		w.tx.SetAux(w.indexKey(rec.Subject, rec.Seq), nil)
 	}
-	if w.enqueue(r); !sweep {
+	w.enqueue(r)
+	if !sweep {
 		return
 	}
 	w.history(rec.Subject, rec.Seq-1, func(older *Record) bool {
@@ -110,7 +112,8 @@ func (w *Writer) Add(rec *Record, consecutive bool) {
 // sweep marks the record as Withdrawn unless it is a delete or purge marker. It also sets the swept flag, which says
 // that the key's older values are Withdrawn too.
 func (rec *Record) sweep() {
-	if rec.Flags |= swept | Withdrawn; rec.Is(Marker) {
+	rec.Flags |= swept | Withdrawn
+	if rec.Is(Marker) {
 		rec.Flags &^= Withdrawn
 	}
 }
@@ -140,7 +143,8 @@ func (w *Writer) rewrite(rec *Record, done Flags, change func(*Record)) {
 	w.Bytes -= rec.bytes()
 	rec.Flags |= done
 	change(rec)
-	if w.put(rec); w.Linked {
+	w.put(rec)
+	if w.Linked {
 		w.intactFrom = w.tail
 	}
 }
@@ -176,7 +180,8 @@ func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
 		return nil, nil
 	}
 	after := w.Window
-	if w.buf = after.encode(w.buf); after.tail != w.before.tail || !bytes.Equal(w.buf, w.before.encode(nil)) {
+	w.buf = after.encode(w.buf)
+	if after.tail != w.before.tail || !bytes.Equal(w.buf, w.before.encode(nil)) {
 		w.tx.SetAux(auxWindow, w.buf)
 	}
 	return &after, nil
@@ -194,7 +199,8 @@ func (w *Writer) dropHead() bool {
 		if !ok {
 			return false
 		}
-		if size, displaced = rec.bytes(), rec.Is(Displaced); r.linked == 0 {
+		size, displaced = rec.bytes(), rec.Is(Displaced)
+		if r.linked == 0 {
 			w.tx.DeleteAux(w.indexKey(rec.Subject, r.seq))
 		}
 	}
@@ -204,7 +210,8 @@ func (w *Writer) dropHead() bool {
 	if r.after >= w.Seq {
 		w.Seq, w.Partial = r.after, !displaced
 	}
-	if w.dequeue(r); w.head < w.tail {
+	w.dequeue(r)
+	if w.head < w.tail {
 		r, ok = w.peek()
 		w.headTime = r.time
 	}

@@ -174,7 +174,8 @@ func (b *Budget) clearLocked(l *Log) {
 func (b *Budget) remove(l *Log) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.clearLocked(l); l.index >= 0 {
+	b.clearLocked(l)
+	if l.index >= 0 {
 		heap.Remove(&b.logs, l.index)
 	}
 }

@@ -85,7 +85,8 @@ func TestUnwatchedLogStaysShort(t *testing.T) {
 	}
 	b.Watched(name)
 	from := l.last + 1
-	if fill(l, 4000, 100); l.Floor() > from {
+	fill(l, 4000, 100)
+	if l.Floor() > from {
 		t.Errorf("a watcher from revision %d finds that the log starts at %d", from, l.Floor())
 	}
 }

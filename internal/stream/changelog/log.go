@@ -290,7 +290,8 @@ func (c *chunk) message(e *entry) storage.Message {
 	if e.headerLen > 0 {
 		m.Header = c.data[header:data:data]
 	}
-	if m.Data = c.value; m.Data == nil {
+	m.Data = c.value
+	if m.Data == nil {
 		m.Data = c.data[data : data+e.dataLen : data+e.dataLen]
 	}
 	return m
@@ -342,7 +343,8 @@ func (l *Log) takeOrphan(subj string) uint64 {
 
 // deleteOrphan removes a key from l.orphans. budget.mu is held.
 func (l *Log) deleteOrphan(subj string) {
-	if delete(l.orphans, subj); len(l.orphans) == 0 {
+	delete(l.orphans, subj)
+	if len(l.orphans) == 0 {
 		l.orphans = nil // Drop the empty map, because a Go map never releases its memory.
 	}
 	l.orphansChanged()

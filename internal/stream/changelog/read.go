@@ -112,7 +112,8 @@ const chainsMax = 1024
 // is false if the log no longer reaches back to from. r reads the storage engine.
 func (l *Log) Count(r storage.Reader, s *Selector, from uint64) (n, first uint64, inside bool) {
 	add := func(e *entry) {
-		if n++; first == 0 || e.seq < first {
+		n++
+		if first == 0 || e.seq < first {
 			first = e.seq
 		}
 	}
@@ -145,7 +146,8 @@ func (l *Log) chainsOf(r storage.Reader, filters []string, from uint64) (chains 
 	if live.orphanCount.Load() > 4*chainsMax && (len(filters) > 1 || subject.HasWildcard(filters[0])) {
 		return nil, false // Searching them would hold the budget's lock, which the writes of all buckets need.
 	}
-	if chains = live.orphansOf(filters); live.orphanChanges.Load() != l.orphanChanges.Load() {
+	chains = live.orphansOf(filters)
+	if live.orphanChanges.Load() != l.orphanChanges.Load() {
 		return nil, false
 	}
 	r.Subjects(filters, "", func(_ string, st storage.SubjectState) bool {

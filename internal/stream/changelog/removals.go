@@ -148,7 +148,8 @@ func (a *Archive) Removed(from, through uint64, fn func(*Record) bool) (start ui
 			if r.after < from || position < a.head {
 				continue
 			}
-			if start = min(start, position); r.after > through {
+			start = min(start, position)
+			if r.after > through {
 				return start
 			}
 			if r.linked != 0 {

@@ -37,7 +37,8 @@ func TestOnlyPinnedGroupsHaveState(t *testing.T) {
 	}
 	cfg = *c.Config()
 	cfg.PriorityGroups = []string{"new"}
-	if c.Update(s.engine, cfg); c.hasGroup("g700") || !c.hasGroup("new") {
+	c.Update(s.engine, cfg)
+	if c.hasGroup("g700") || !c.hasGroup("new") {
 		t.Error("the groups did not change with the configuration")
 	}
 }

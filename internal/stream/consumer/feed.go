@@ -63,7 +63,8 @@ func (s *source) follow(r storage.Reader, w *FeedStart, start Cursor) {
 	s.cursor.end, s.cursor.snap = end, min(s.cursor.snap, end-1)
 	s.cursor.Recount(r)
 	if w.Skipped != (Gap{}) {
-		if f.skip(w.Skipped); !w.hole {
+		f.skip(w.Skipped)
+		if !w.hole {
 			f.lost = w.Skipped
 		}
 	}
@@ -74,7 +75,8 @@ func (s *source) follow(r storage.Reader, w *FeedStart, start Cursor) {
 func (s *source) countFeed(r storage.Reader) {
 	f := s.feed
 	n, first, inside := f.log.At(r).Count(r, &f.selector, f.next)
-	if f.archived, f.plan = false, (changelog.Plan{}); !inside {
+	f.archived, f.plan = false, (changelog.Plan{})
+	if !inside {
 		if a := f.openArchive(r); a != nil {
 			n, first, inside = a.Count(f.selector.Filters, f.next)
 			f.archived = inside
@@ -84,7 +86,8 @@ func (s *source) countFeed(r storage.Reader) {
 		s.leaveWindow(r, !intact(r, f.next, r.State().LastSeq+1))
 		return
 	}
-	if f.pending = n; n > 0 {
+	f.pending = n
+	if n > 0 {
 		f.next = first
 	}
 }
@@ -94,7 +97,8 @@ func (f *feed) stored(seq uint64) {
 		return // The watcher starts beyond the end of the stream.
 	}
 	if f.pending == 0 {
-		if f.next = seq; f.archived {
+		f.next = seq
+		if f.archived {
 			f.archived, f.plan = false, changelog.Plan{}
 		}
 	}
@@ -105,7 +109,8 @@ func (f *feed) stored(seq uint64) {
 // correct its pending count.
 func (c *Consumer) Withdrawn(w changelog.Withdrawal) {
 	if f := c.source.feed; f != nil && w.Seq >= f.next && f.pending > 0 && f.selector.Selected(w) {
-		if f.pending--; f.archived {
+		f.pending--
+		if f.archived {
 			f.pending = max(f.pending, 1) // The archive's count may not have included it.
 		}
 	}
@@ -311,7 +316,8 @@ type FeedStart struct {
 
 // Salvage makes the feed of a copy deliver everything that the archive has, even within a gap.
 func (w *FeedStart) Salvage(r storage.Reader) {
-	if w.salvageFrom = max(w.From, 1); w.Skipped != (Gap{}) && changelog.OpenArchive(r) != nil {
+	w.salvageFrom = max(w.From, 1)
+	if w.Skipped != (Gap{}) && changelog.OpenArchive(r) != nil {
 		w.From = w.Skipped.From
 	}
 }

@@ -111,7 +111,8 @@ func (s *source) replaced(r storage.Reader) {
 	}
 	if a := changelog.OpenArchive(r); a != nil && f.next >= a.Resume {
 		before := s.cursor.pending
-		if s.cursor.Recount(r); s.cursor.pending < before {
+		s.cursor.Recount(r)
+		if s.cursor.pending < before {
 			s.lose()
 		}
 		s.countFeed(r)
@@ -193,7 +194,8 @@ func (s *source) thaw(r storage.Reader) {
 	s.cursor.Recount(r)
 	s.release()
 	if s.feed != nil {
-		if s.feed.catchingUp = true; s.cursor.pending < before {
+		s.feed.catchingUp = true
+		if s.cursor.pending < before {
 			s.lose()
 		}
 	}
@@ -313,7 +315,8 @@ func (f *first) find(t *Turn, into *storage.Message) bool {
 	if t.Err != nil || len(f.overwritten) == 0 || found && into.Seq < f.overwritten[0].Seq {
 		return found
 	}
-	if *into = f.overwritten[0]; into.Subject == "" {
+	*into = f.overwritten[0]
+	if into.Subject == "" {
 		archive := changelog.OpenArchive(f.held)
 		if archive == nil {
 			t.Err = f.held.Err()

@@ -40,14 +40,17 @@ func TestLongestTimesAreForEver(t *testing.T) {
 			again(body)
 		}
 		turn := &Turn{Reader: memory.New(), Now: now, MsgsMax: 1, BytesMax: 1, Interest: func(string, string) bool { return true }}
-		if c.Ask(Pull{Reply: "r", Batch: 1, Expires: most, IdleHeartbeat: time.Second}, turn); len(turn.Out) > 0 {
+		c.Ask(Pull{Reply: "r", Batch: 1, Expires: most, IdleHeartbeat: time.Second}, turn)
+		if len(turn.Out) > 0 {
 			t.Errorf("a request that waits for ever is answered: %s", turn.Out[0].Header)
 		}
-		if c.Run(turn); len(turn.Out) > 0 {
+		c.Run(turn)
+		if len(turn.Out) > 0 {
 			t.Errorf("a request that waits for ever is ended: %s", turn.Out[0].Header)
 		}
 		later := time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
-		if c.Pause(&later); !c.paused(now) || c.Deadline() < now {
+		c.Pause(&later)
+		if !c.paused(now) || c.Deadline() < now {
 			t.Errorf("it is paused until %v, and is not: %t; the next turn is due at %d", later, c.paused(now), c.Deadline())
 		}
 	}

@@ -90,7 +90,8 @@ func (c *PageCursor) finish(r storage.Reader, log *changelog.Log, filters []stri
 	last, complete := r.State().LastSeq, true
 	selector := changelog.Selector{Filters: filters, Since: last + 1}
 	p.fill(last, func(from uint64) (storage.Message, bool) { return log.Next(&selector, from) })
-	if p.Next = log.RemovalsEnd(); p.Next.After < c.Removals.After || p.Next.Entry < c.Removals.Entry {
+	p.Next = log.RemovalsEnd()
+	if p.Next.After < c.Removals.After || p.Next.Entry < c.Removals.Entry {
 		p.Next = c.Removals // This replica is behind the one that served the previous page.
 	} else {
 		p.Event.Keys, complete = log.Removals(r, c.Mode, filters, c.Removals)

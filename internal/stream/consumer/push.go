@@ -138,7 +138,8 @@ func (c *Consumer) servePush(t *Turn) {
 		c.receipt.Last, c.receipt.doubt = d.msg.Seq, false
 		size := c.send(d, c.deliverTo, c.cfg.DeliverGroup, "", t)
 		c.putOffHeartbeat(t.Now)
-		if c.countFlow(t, size); confirm {
+		c.countFlow(t, size)
+		if confirm {
 			c.askFlow(t) // A reply shows that the client has accepted the sequence, and will not resume inside the view.
 		}
 	}

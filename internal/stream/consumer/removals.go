@@ -83,7 +83,8 @@ func NewRemovalFeed(log *RemovalLog, spec *Spec) *RemovalFeed {
 func (f *RemovalFeed) Collect() {
 	l := f.log
 	f.new, f.end = slices.Clone(l.entries[max(f.next, l.dropped)-l.dropped:]), l.dropped+uint64(len(l.entries))
-	if f.floor = 0; f.next < l.dropped {
+	f.floor = 0
+	if f.next < l.dropped {
 		f.floor = l.floor
 	}
 }

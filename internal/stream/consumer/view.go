@@ -26,7 +26,8 @@ func ViewOf(r storage.Reader, cfg *api.ConsumerConfig) api.View {
 // after the view. Values of the view that cannot be found any more are added to its gap.
 func (s *Spec) ContinueView(r storage.Reader, from uint64) {
 	st, view := r.State(), s.View.Revision
-	if s.Start = (Start{Seq: from}); !s.View.History && st.Msgs != st.Subjects {
+	s.Start = Start{Seq: from}
+	if !s.View.History && st.Msgs != st.Subjects {
 		s.Start.Snap = view
 	}
 	filters, log, archive := Filters(&s.Config), s.FeedStart.Log.At(r), changelog.OpenArchive(r)

@@ -84,7 +84,8 @@ func (f *refiltered) wantRun(after time.Duration, want ...uint64) {
 		sent, _ := ParseSent(o.Reply)
 		got = append(got, sent.StreamSeq)
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		f.s.t.Fatalf("delivered %v, want %v", got, want)
 	}
 }
@@ -199,7 +200,8 @@ func TestDeliveriesMatchCurrentFilter(t *testing.T) {
 				}
 			}
 			if !watcher {
-				if f.commit(); int64(f.c.Tracked()) != f.reg.Tracked() {
+				f.commit()
+				if int64(f.c.Tracked()) != f.reg.Tracked() {
 					t.Fatalf("seed %d: the consumer tracks %d messages and the registry %d", seed, f.c.Tracked(), f.reg.Tracked())
 				}
 			}

@@ -135,7 +135,8 @@ func (j *Job) receive(reports *gob.Decoder) {
 		}
 		j.childless.Store(r.Childless)
 	}
-	if j.orphaned.Store(true); !exited {
+	j.orphaned.Store(true)
+	if !exited {
 		close(j.exited)
 	}
 }

@@ -66,7 +66,8 @@ func (o *overlay) lookUp(path string) (*inode, error) {
 		if err != nil {
 			return nil, err
 		}
-		if n = (&inode{origin: origin, size: info.Size(), originSize: info.Size()}); info.IsDir() {
+		n = (&inode{origin: origin, size: info.Size(), originSize: info.Size()})
+		if info.IsDir() {
 			n = newDirectory(origin)
 		}
 		dir.entries[name] = n

@@ -76,7 +76,8 @@ func (f *overlayFile) WriteAt(p []byte, offset int64) (n int, err error) {
 
 func (f *overlayFile) Read(p []byte) (int, error) {
 	n, err := f.ReadAt(p, f.offset)
-	if f.offset += int64(n); n > 0 && err == io.EOF {
+	f.offset += int64(n)
+	if n > 0 && err == io.EOF {
 		err = nil
 	}
 	return n, err

@@ -37,7 +37,8 @@ func TestReadCachedReturnsTheFileOrNothing(t *testing.T) {
 			if !f.(interface{ ReadCached([]byte, int64) bool }).ReadCached(p, int64(at)) {
 				continue
 			}
-			if hits++; len(p) > cachedReadMax || at+len(p) > len(content) || !bytes.Equal(p, content[at:at+len(p)]) {
+			hits++
+			if len(p) > cachedReadMax || at+len(p) > len(content) || !bytes.Equal(p, content[at:at+len(p)]) {
 				t.Fatalf("read %d bytes at %d, which are not the file's", len(p), at)
 			}
 		}

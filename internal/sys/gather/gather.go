@@ -20,7 +20,8 @@ func Expected(answered int) int { return answered - answered/16 }
 
 // Begin starts a wait for n commands, unless waits are paused.
 func (p *Policy) Begin(n int) {
-	if p.Want = n; p.paused > 0 {
+	p.Want = n
+	if p.paused > 0 {
 		p.Want, p.paused = 0, p.paused-1
 	}
 }

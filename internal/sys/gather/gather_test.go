@@ -6,7 +6,8 @@ func TestWaitsBackOffAndRecover(t *testing.T) {
 	var p Policy
 	waits := func(batches int, payOff bool) (n int) {
 		for range batches {
-			if p.Begin(8); p.Want > 0 {
+			p.Begin(8)
+			if p.Want > 0 {
 				n++
 			}
 			p.End(payOff)

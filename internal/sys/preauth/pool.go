@@ -135,7 +135,8 @@ func (p *Pool) tryAdmit(t *Ticket) (victim *Ticket, wait time.Duration) {
 		}
 		p.evict(victim)
 	}
-	if t.source = p.mu.sources[t.addr]; t.source == nil {
+	t.source = p.mu.sources[t.addr]
+	if t.source == nil {
 		t.source = new(usage)
 		p.mu.sources[t.addr] = t.source
 	}
@@ -160,7 +161,8 @@ func (p *Pool) victim(r resource) (victim *Ticket) {
 	for e := p.mu.tickets.Front(); e != nil; e = e.Next() {
 		t := e.Value.(*Ticket)
 		if t.used[r]*t.source[connections] >= t.source[r] && (victim == nil || t.source[r] > victim.source[r]) {
-			if victim = t; 2*t.source[r] >= p.mu.total[r] {
+			victim = t
+			if 2*t.source[r] >= p.mu.total[r] {
 				break // No source can use more.
 			}
 		}
@@ -170,7 +172,8 @@ func (p *Pool) victim(r resource) (victim *Ticket) {
 
 func (p *Pool) evict(t *Ticket) {
 	t.unfreed = t.used[input]
-	if p.mu.unfreed += t.unfreed; p.mu.unfreed > p.limit[input] && p.mu.drained == nil {
+	p.mu.unfreed += t.unfreed
+	if p.mu.unfreed > p.limit[input] && p.mu.drained == nil {
 		p.mu.drained = make(chan struct{})
 	}
 	t.evicted.Store(true)
@@ -308,7 +311,8 @@ func (t *Ticket) Release() {
 		p.remove(t)
 	} else {
 		p.mu.closing--
-		if p.mu.unfreed -= t.unfreed; p.mu.unfreed <= p.limit[input]/2 && p.mu.drained != nil {
+		p.mu.unfreed -= t.unfreed
+		if p.mu.unfreed <= p.limit[input]/2 && p.mu.drained != nil {
 			close(p.mu.drained)
 			p.mu.drained = nil
 		}

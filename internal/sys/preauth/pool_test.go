@@ -91,7 +91,8 @@ func TestRepeatedRequestsDoNotBlockThePort(t *testing.T) {
 			c.ticket.renew()
 		}
 		admit(p, "192.0.2.2")
-		if wantClosed(t, all, "x..."); time.Since(begun) != 0 {
+		wantClosed(t, all, "x...")
+		if time.Since(begun) != 0 {
 			t.Errorf("waited %s", time.Since(begun))
 		}
 	})
@@ -103,7 +104,8 @@ func TestAdmitWaitsForEvictedConnections(t *testing.T) {
 		all := admit(p, "192.0.2.1", "192.0.2.1")
 		begun := time.Now()
 		time.AfterFunc(time.Minute, all[0].ticket.Release)
-		if admit(p, "192.0.2.1"); time.Since(begun) != time.Minute {
+		admit(p, "192.0.2.1")
+		if time.Since(begun) != time.Minute {
 			t.Errorf("waited %s", time.Since(begun))
 		}
 	})
@@ -130,7 +132,8 @@ func TestInputWaitsForEvictedConnections(t *testing.T) {
 		all, begun := admit(newPool(10), "192.0.2.1", "192.0.2.1"), time.Now()
 		all[0].send(200)
 		time.AfterFunc(time.Minute, all[0].ticket.Release)
-		if all[1].send(1); time.Since(begun) != time.Minute {
+		all[1].send(1)
+		if time.Since(begun) != time.Minute {
 			t.Errorf("waited %s", time.Since(begun))
 		}
 	})

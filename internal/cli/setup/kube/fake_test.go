@@ -132,7 +132,8 @@ data: {user: d2Vi, password: %s}
 func encode(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
 
 func (f *fake) kubectl(_ context.Context, stdin []byte, args ...string) ([]byte, error) {
-	if f.calls++; f.dieAt > 0 && f.calls >= f.dieAt {
+	f.calls++
+	if f.dieAt > 0 && f.calls >= f.dieAt {
 		return nil, errors.New("interrupted")
 	}
 	f.reconcile()

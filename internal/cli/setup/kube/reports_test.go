@@ -43,7 +43,8 @@ func TestSecretFollowsTheMajority(t *testing.T) {
 			{"c-2", "v1", "!", ""}, {"c-1", "v1", "", ""}, {"c-0", "v2", "", "!"}, {"c-0", "v2", "", "!"},
 		} {
 			f.vetoedPod = c.stop
-			if f.reports(false, c.disputed+disputed, c.withheld+withheld); f.password != c.password {
+			f.reports(false, c.disputed+disputed, c.withheld+withheld)
+			if f.password != c.password {
 				t.Errorf("stopped at %s, the Secret has the password of %s", c.stop, f.password)
 			}
 		}
