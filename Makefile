@@ -63,6 +63,8 @@ nightly: build deps ## All long suites, or those in PARTS. Takes hours, and need
 lint: deps ## Formatting and static analysis.
 	go vet -tags invariants ./...
 	go run $(GOLANGCI) run
+	@# Like golangci-lint, it leaves older code alone.
+	git diff -M -l0 --diff-filter=A --name-only dbce215 -- '*.go' | xargs go run ./test/ifheader --
 	cd bench && go run $(GOLANGCI) run .
 	go run $(ACTIONLINT) -shellcheck= -pyflakes=
 	scripts/clients.sh lint
