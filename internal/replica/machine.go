@@ -23,9 +23,6 @@ type Machine interface {
 	// called by background workers, concurrently with everything else.
 	WriteSnapshot(w io.Writer) (Entry, error)
 
-	// InstallSnapshot replaces the state, durably and atomically.
-	InstallSnapshot(r io.Reader) error
-
 	// Checkpoint makes what is applied durable. Background workers call it.
 	Checkpoint() error
 }

@@ -42,7 +42,6 @@ func (m *register) ApplyConf(at Entry) error {
 func (m *register) Applied() Entry                         { return m.at }
 func (m *register) Durable() Entry                         { return m.durable }
 func (m *register) WriteSnapshot(io.Writer) (Entry, error) { return m.at, nil }
-func (m *register) InstallSnapshot(io.Reader) error        { return nil }
 func (m *register) Checkpoint() error                      { m.durable = m.at; return nil }
 
 // bench is one shard on one log, driven by hand.

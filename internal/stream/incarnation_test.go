@@ -45,7 +45,7 @@ func TestForeignDataIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, applied := logged.Apply(replica.Entry{Index: 11, Term: 1}, 1, commands)
-		for where, err := range map[string]error{"engine": stored.Expect(c.want), "log": applied, "snapshot": installed.InstallSnapshot(&snapshot)} {
+		for where, err := range map[string]error{"engine": stored.Expect(c.want), "log": applied, "snapshot": installSnapshot(installed, &snapshot)} {
 			if errors.Is(err, ErrForeignData) != c.foreign || !c.foreign && err != nil {
 				t.Errorf("%s, in the %s: %v", name, where, err)
 			}

@@ -40,7 +40,7 @@ func TestViewsGoOnWhileAStateIsInstalled(t *testing.T) {
 	}
 	half := state.Len() / 2
 	seen := false
-	err := to.s.InstallSnapshot(&slowState{
+	err := installSnapshot(to.s, &slowState{
 		first: bytes.NewReader(state.Bytes()[:half]), second: bytes.NewReader(state.Bytes()[half:]),
 		between: func() {
 			if seen = to.s.mu.TryRLock(); seen {
@@ -65,4 +65,13 @@ func TestViewsGoOnWhileAStateIsInstalled(t *testing.T) {
 		t.Fatal(err)
 	}
 	to.counter.check(to.engine)
+}
+
+// installSnapshot stages and installs a snapshot, as a server that receives one does.
+func installSnapshot(m *Stream, r io.Reader) error {
+	staged, err := m.StageSnapshot(r)
+	if err != nil {
+		return err
+	}
+	return m.InstallStaged(staged)
 }

@@ -404,15 +404,6 @@ func (s *Stream) WriteSnapshot(w io.Writer) (replica.Entry, error) {
 	return replica.Entry(at), err
 }
 
-// InstallSnapshot is StageSnapshot followed by InstallStaged.
-func (s *Stream) InstallSnapshot(r io.Reader) error {
-	staged, err := s.StageSnapshot(r)
-	if err != nil {
-		return err
-	}
-	return s.InstallStaged(staged)
-}
-
 // StageSnapshot stores a snapshot beside the current state. Any goroutine may call it.
 func (s *Stream) StageSnapshot(r io.Reader) (storage.Staged, error) { return s.engine.StageSnapshot(r) }
 

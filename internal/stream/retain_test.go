@@ -118,7 +118,7 @@ func (w *retainWorld) move(kind string) {
 	must(w.t, w.engine.Close())
 	w.opened++
 	w.open(kind)
-	must(w.t, w.s.InstallSnapshot(&snapshot))
+	must(w.t, installSnapshot(w.s, &snapshot))
 }
 
 func (w *retainWorld) configure() {

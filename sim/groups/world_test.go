@@ -56,9 +56,8 @@ func (l *ledger) Checkpoint() error {
 	return nil
 }
 
-// WriteSnapshot and InstallSnapshot are not used: states travel as values, see node.Send.
+// WriteSnapshot is not used, because snapshots are sent as values; see node.Send.
 func (l *ledger) WriteSnapshot(io.Writer) (replica.Entry, error) { return l.at, nil }
-func (l *ledger) InstallSnapshot(io.Reader) error                { return nil }
 
 // node is one server.
 type node struct {

@@ -371,15 +371,6 @@ func (m *Machine) WriteSnapshot(w io.Writer) (replica.Entry, error) {
 	return replica.Entry(at), err
 }
 
-// InstallSnapshot is StageSnapshot followed by InstallStaged.
-func (m *Machine) InstallSnapshot(r io.Reader) error {
-	staged, err := m.StageSnapshot(r)
-	if err != nil {
-		return err
-	}
-	return m.InstallStaged(staged)
-}
-
 // StageSnapshot stores a snapshot beside the current state. Any goroutine may call it.
 func (m *Machine) StageSnapshot(r io.Reader) (storage.Staged, error) {
 	return m.engine.StageSnapshot(r)

@@ -2,6 +2,7 @@ package meta
 
 import (
 	"bytes"
+	"io"
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -135,7 +136,7 @@ func TestSnapshotCarriesEverything(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := b.InstallSnapshot(&buf); err != nil {
+	if err := installSnapshot(b, &buf); err != nil {
 		t.Fatal(err)
 	}
 	if b.Applied().Index != at.Index || b.Stream(Key{"A", "S"}).Group != s.Group || b.Stream(Key{"A", "GONE"}) != nil {
@@ -172,4 +173,13 @@ func TestOriginsFormNoCycle(t *testing.T) {
 			t.Errorf("%+v: %v", step, r.Err)
 		}
 	}
+}
+
+// installSnapshot stages and installs a snapshot, as a server that receives one does.
+func installSnapshot(m *Machine, r io.Reader) error {
+	staged, err := m.StageSnapshot(r)
+	if err != nil {
+		return err
+	}
+	return m.InstallStaged(staged)
 }

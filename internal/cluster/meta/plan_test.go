@@ -238,7 +238,7 @@ func TestLeftReplicasAreTold(t *testing.T) {
 		if _, err := m.WriteSnapshot(&state); err != nil {
 			t.Fatal(err)
 		}
-		if err := behind.InstallSnapshot(&state); err != nil {
+		if err := installSnapshot(behind, &state); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -3,6 +3,7 @@ package delivery
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -29,7 +30,7 @@ func (g *group) reinstall() {
 	if _, err := g.machine.WriteSnapshot(&snapshot); err != nil {
 		g.t.Fatal(err)
 	}
-	if err := g.machine.InstallSnapshot(&snapshot); err != nil {
+	if err := installSnapshot(g.machine, &snapshot); err != nil {
 		g.t.Fatal(err)
 	}
 }
@@ -129,4 +130,13 @@ func TestRetainedWatchersMissNothing(t *testing.T) {
 			f.expect(0, want[len(f.got):]...)
 		}
 	}
+}
+
+// installSnapshot stages and installs a snapshot, as a server that receives one does.
+func installSnapshot(m *stream.Stream, r io.Reader) error {
+	staged, err := m.StageSnapshot(r)
+	if err != nil {
+		return err
+	}
+	return m.InstallStaged(staged)
 }

@@ -195,7 +195,7 @@ func TestSnapshotEmptiesWindow(t *testing.T) {
 		var snapshot bytes.Buffer
 		at, err := leader.machine.WriteSnapshot(&snapshot)
 		if err == nil {
-			err = follower.machine.InstallSnapshot(&snapshot)
+			err = installSnapshot(follower.machine, &snapshot)
 		}
 		if err != nil {
 			t.Fatal(err)
