@@ -231,7 +231,8 @@ func (r *reader) follow(b block) {
 	switch {
 	case b.language == "output":
 		if !printed(b.text, r.printed) {
-			r.t.Fatalf("line %d: the commands before print\n%s\nand not\n%s", b.line, r.printed, b.text)
+			// The summary of a run has only the start of a message's first line.
+			r.t.Fatalf("line %d: want %q, but the output ends with %q. All of it:\n%s", b.line, b.text, r.printed[max(0, len(r.printed)-160):], r.printed)
 		}
 	case b.language != "sh":
 		r.write(b.rest, b.text)

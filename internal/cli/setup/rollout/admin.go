@@ -67,8 +67,14 @@ func (r *Rollout) healthy(ctx context.Context, servers int) (string, bool) {
 	if len(r.Only) > 0 {
 		return output, true
 	}
-	v, want := r.view(ctx), clusterview.Expectations{Servers: servers, Lag: clusterview.LagMax}
-	return output, v != nil && !slices.ContainsFunc(v.Problems(want), func(p clusterview.Problem) bool { return p.Kind != clusterview.KindQuota })
+	v := r.view(ctx)
+	return output, v != nil && onlyQuotas(v.Problems(clusterview.Expectations{Servers: servers, Lag: clusterview.LagMax}))
+}
+
+// onlyQuotas reports whether quotas explain a warning. Without any problem, the warning has passed since the check printed
+// it. The check must then run again, because its output is the result that the operator reads.
+func onlyQuotas(problems []clusterview.Problem) bool {
+	return len(problems) > 0 && !slices.ContainsFunc(problems, func(p clusterview.Problem) bool { return p.Kind != clusterview.KindQuota })
 }
 
 // runningCluster returns the value of preflight.Check.Cluster. A single server does not count, because it may be the

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/cli/setup"
 )
 
@@ -116,6 +117,22 @@ func TestAdminTrustsTheAuthoritiesOfContextAndDirectory(t *testing.T) {
 		s.apply(Rollout{Only: onlyC}, `c .*\n<nil>`)
 		if got, _ := os.ReadFile(s.path("trusted")); string(got) != string(own)+"\n"+want {
 			t.Errorf("with %s, admin trusts:\n%s", file, got)
+		}
+	}
+}
+
+func TestOnlyQuotasExcuseAWarning(t *testing.T) {
+	quota, lag := clusterview.Problem{Kind: clusterview.KindQuota}, clusterview.Problem{Text: "the replica is not current"}
+	for name, c := range map[string]struct {
+		now     []clusterview.Problem
+		excused bool
+	}{
+		"a quota":            {[]clusterview.Problem{quota}, true},
+		"a quota and a lag":  {[]clusterview.Problem{quota, lag}, false},
+		"a warning has gone": {nil, false},
+	} {
+		if got := onlyQuotas(c.now); got != c.excused {
+			t.Errorf("%s: excused is %t", name, got)
 		}
 	}
 }
