@@ -24,16 +24,16 @@ func StepSizesOf(cfg *api.StreamConfig) StepSizes {
 	var s StepSizes
 	switch {
 	case rocks && retains:
-		s = StepSizes{Removals: 160, Expiries: 64, Markers: 128, Mirrored: 16, Window: 64}
+		s = StepSizes{Removals: 160, Expiries: 64, Markers: 128, Mirrored: 32, Window: 64}
 	case rocks:
 		s = StepSizes{Removals: 160, Expiries: 160, Markers: 160, Mirrored: 64, Window: 64}
 	case retains:
-		s = StepSizes{Removals: 400, Expiries: 250, Markers: 400, Mirrored: 48, Window: 192}
+		s = StepSizes{Removals: 400, Expiries: 200, Markers: 400, Mirrored: 48, Window: 192}
 	default:
 		s = StepSizes{Removals: 1000, Expiries: 500, Markers: 500, Mirrored: 128, Window: 192}
 	}
 	if cfg.SubjectDeleteMarkerTTL > 0 { // Each also stores a marker.
-		s.Expiries /= 2
+		s.Expiries /= 3
 	}
 	if history := cfg.MaxMsgsPerSubject; history > 1 { // The removal of a key takes its whole history.
 		s.Mirrored = min(s.Mirrored, max(1, int(int64(s.Expiries)/history)))

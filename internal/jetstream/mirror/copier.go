@@ -61,6 +61,7 @@ type copier struct {
 	mu struct {
 		sync.Mutex
 		messages, bytes int  // proposed, with no outcome yet
+		removals        int  // those of messages that repeat removals; see hasRoom
 		needsAlign      bool // a proposal has failed
 		active          time.Time
 		stored          struct{ group, seq uint64 } // the origin has nothing to copy up to seq; zero if unknown
@@ -493,10 +494,12 @@ func (c *copier) quiet() bool {
 	return !c.mu.needsAlign && c.mu.messages == 0
 }
 
+// hasRoom reports whether the copier may read another page. Removals count only by their bytes, because their commands
+// are small, and the origin keeps few in memory. A copier that stopped reading during a purge would have to compare all keys.
 func (c *copier) hasRoom() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return !c.mu.needsAlign && c.mu.messages < copiesMax && c.mu.bytes < copyBytesMax
+	return !c.mu.needsAlign && c.mu.messages-c.mu.removals < copiesMax && c.mu.bytes < copyBytesMax
 }
 
 // proposeCopy proposes a message of a source.
