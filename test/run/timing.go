@@ -39,6 +39,8 @@ func (t *timing) add(e event) {
 	switch {
 	case e.Action == "start":
 		t.running++
+	case e.Test == "" && strings.Contains(e.Output, "\t(cached)"): // Its tests carry the times of an earlier run.
+		t.tests = slices.DeleteFunc(t.tests, func(test event) bool { return test.Package == e.Package })
 	case ended && e.Test == "":
 		t.running--
 	case ended && !strings.Contains(e.Test, "/"):
