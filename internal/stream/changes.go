@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -39,7 +40,7 @@ type recorder struct {
 	retainer *retainer // of the log entry, or nil
 }
 
-// stagedChange is one of: a stored message, a removal, or the start of a purge.
+// stagedChange is one of: a stored message, a removal, or the start or end of a purge.
 type stagedChange struct {
 	stored  storage.Message
 	prev    uint64
@@ -47,6 +48,7 @@ type stagedChange struct {
 	shared  bool // the change log keeps the value in its log entry
 	removal changelog.Removal
 	purge   string // filter
+	through uint64 // at the end of a purge; prev is then the newest revision of a literal filter
 }
 
 // stagedKept is the largest capacity of recorder.staged that is reused for the next log entry. A larger slice is freed.
@@ -152,6 +154,26 @@ func (rec *recorder) erase(subj string) {
 
 func (rec *recorder) purged() { rec.newest = 0 }
 
+// withdrawSuperseded ends a purge in the change log. A purge with a bound removes nothing of a key that was overwritten
+// beyond it, as between two steps, so no removal withdraws that key's earlier values.
+func (a *apply) withdrawSuperseded(p Purge, r *Result) {
+	if r.Rest == nil && a.cause == byPurge && (p.Seq > 0 || p.Keep > 0) && a.s.HasFeed() {
+		a.s.observers.changes.eraseThrough(a.tx, cmp.Or(p.Filter, ">"), purgedThrough(a.tx, p))
+	}
+}
+
+// eraseThrough withdraws the values up to a revision from the change log, for the matching keys that have a newer one.
+func (rec *recorder) eraseThrough(r storage.Reader, filter string, through uint64) {
+	if rec.log.Load() == nil || through == 0 {
+		return
+	}
+	var key storage.SubjectState
+	if !subject.HasWildcard(filter) {
+		key, _ = r.Subject(filter)
+	}
+	rec.staged = append(rec.staged, stagedChange{purge: filter, through: through, prev: key.Last})
+}
+
 // commit moves the staged changes into the change log. If a staged removal or purge withdraws a change from that log,
 // commit appends a Withdrawn event to events. r is the state after the Raft entry. The caller holds the stream's write
 // lock.
@@ -174,6 +196,8 @@ func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 			log.AppendShared(&c.stored, c.prev, c.kind)
 		case c.stored.Seq != 0:
 			log.Append(&c.stored, c.prev, c.kind)
+		case c.through != 0:
+			log.EraseThrough(c.purge, c.through, c.prev, withdrawn)
 		case c.purge != "":
 			log.Erase(c.purge, withdrawn)
 		default:

@@ -96,6 +96,9 @@ func (a *apply) erasing(subj string, seq uint64, single bool) (end func()) {
 	a.s.observers.changes.erase(subj)
 	return func() {
 		a.cause = byOther
+		if !single {
+			a.s.observers.changes.eraseThrough(a.tx, subj, seq)
+		}
 		if t != nil {
 			t.erasing = ""
 			if !single {

@@ -211,6 +211,7 @@ func (a *apply) purge(p Purge, r *Result) (err error) {
 	a.s.observers.changes.purge(a.tx, p.Filter)
 	defer a.s.observers.changes.purged()
 	defer a.retainer.purge(p, r)()
+	defer a.withdrawSuperseded(p, r)
 	a.purges = append(a.purges, p.Filter)
 	if p.Most > 0 {
 		r.Purged, r.Rest, err = a.purgeSome(p)

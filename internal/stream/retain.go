@@ -142,18 +142,24 @@ func (t *retainer) purge(p Purge, r *Result) (end func()) {
 	}
 	return func() {
 		if t.erasing != "" && r.Rest == nil {
-			upTo := uint64(math.MaxUint64)
-			if p.Seq > 0 {
-				upTo = p.Seq - 1
-			} else if kept, _, ok := t.NextSeq([]string{t.erasing}, 0); ok {
-				upTo = kept - 1
-			} else if p.Keep > 0 {
-				upTo = 0 // A compaction whose marker is already gone.
-			}
-			t.archive.Erase(t.erasing, upTo)
+			t.archive.Erase(t.erasing, purgedThrough(t, p))
 		}
 		t.erasing, t.compact = "", false
 	}
+}
+
+// purgedThrough returns the newest revision whose value a purge erases. r is the state after the purge's last step.
+func purgedThrough(r storage.Reader, p Purge) uint64 {
+	if p.Seq > 0 {
+		return p.Seq - 1
+	}
+	if kept, _, ok := r.NextSeq([]string{cmp.Or(p.Filter, ">")}, 0); ok {
+		return kept - 1
+	}
+	if p.Keep > 0 {
+		return 0 // A compaction whose marker is already gone.
+	}
+	return math.MaxUint64
 }
 
 // Remove implements storage.Tx.

@@ -211,6 +211,30 @@ func (l *Log) Erase(filter string, report func(Withdrawal)) {
 	}
 }
 
+// EraseThrough hides from watchers the values up to revision through of the matching keys that were written again after
+// it. For a literal filter, newest is the key's newest revision in the engine, or 0.
+func (l *Log) EraseThrough(filter string, through, newest uint64, report func(Withdrawal)) {
+	chunks := *l.chunks.Load()
+	if len(chunks) == 0 || through < chunks[0].from || through >= l.last {
+		return
+	}
+	if !subject.HasWildcard(filter) {
+		for _, e := l.entry(newest); e != nil && e.seq > through; _, e = l.entry(e.prev) {
+			if e.prev <= through {
+				l.sweep(e.prev, filter, report)
+			}
+		}
+		return
+	}
+	for _, c := range chunks[chunkOf(chunks, through):] {
+		for i := c.search(through + 1); i < len(c.entries); i++ {
+			if e := &c.entries[i]; e.prev != 0 && e.prev <= through && subject.Match(filter, c.subject(e)) {
+				l.sweep(e.prev, c.subject(e), report)
+			}
+		}
+	}
+}
+
 // sweep hides a key's values at or below revision seq from watchers, and calls report for each. It leaves delete and
 // purge markers visible, and returns true if the key may still have any in the log.
 func (l *Log) sweep(seq uint64, subj string, report func(Withdrawal)) (markers bool) {
