@@ -108,6 +108,9 @@ func (g *generator) logins(r *roster, rotate []string, unmerged string) error {
 
 func newPassword() []byte { return []byte(rand.Text() + "\n") }
 
+// hashCost is a variable only so that tests, which hash hundreds of passwords, can lower it.
+var hashCost = bcrypt.DefaultCost
+
 func matches(hash, password string) bool {
 	return bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
 }
@@ -134,7 +137,7 @@ func (g *generator) password(user string) error {
 		return fmt.Errorf("%s must contain a password on one line, without single quotes", file)
 	}
 	if !matches(hash, password) {
-		fresh, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
+		fresh, err := bcrypt.GenerateFromPassword([]byte(password), hashCost)
 		if err != nil {
 			return fmt.Errorf("hash %s: %w", file, err)
 		}

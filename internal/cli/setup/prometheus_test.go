@@ -89,6 +89,7 @@ func TestNeighborChangesNoAlert(t *testing.T) {
 		"generated in one namespace": {generated, prodPod, `namespace="123",pod="cleat-prod-2-0"`},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			var file struct {
 				Rules    []string `yaml:"rule_files"`
 				Interval string   `yaml:"evaluation_interval"`
