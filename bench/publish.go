@@ -56,10 +56,8 @@ func (r *results) publish(root string, with setup) error {
 	if manual.err != nil || readme.err != nil {
 		return errors.Join(manual.err, readme.err)
 	}
-	for name, t := range map[string]table{"benchmarks": throughput, "headline": headline} {
-		if r.complete(t) {
-			err = errors.Join(err, r.writeCharts(filepath.Join(root, "docs", name), t))
-		}
+	if r.complete(headline) {
+		err = r.writeCharts(filepath.Join(root, "docs", "benchmarks"), headline)
 	}
 	return errors.Join(err, manual.write(), readme.write())
 }
