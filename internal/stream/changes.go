@@ -154,8 +154,8 @@ func (rec *recorder) erase(subj string) {
 
 func (rec *recorder) purged() { rec.newest = 0 }
 
-// withdrawSuperseded ends a purge in the change log. A purge with a bound removes nothing of a key that was overwritten
-// beyond it, as between two steps, so no removal withdraws that key's earlier values.
+// withdrawSuperseded hides from watchers the purged values that had already been overwritten. A key that is written between
+// two steps of a purge is newer than the purge's bound, so the purge removes none of its messages, and no removal hides them.
 func (a *apply) withdrawSuperseded(p Purge, r *Result) {
 	if r.Rest == nil && a.cause == byPurge && (p.Seq > 0 || p.Keep > 0) && a.s.HasFeed() {
 		a.s.observers.changes.eraseThrough(a.tx, cmp.Or(p.Filter, ">"), purgedThrough(a.tx, p))

@@ -61,7 +61,7 @@ type copier struct {
 	mu struct {
 		sync.Mutex
 		messages, bytes int  // proposed, with no outcome yet
-		removals        int  // those of messages that repeat removals; see hasRoom
+		removals        int  // how many of those messages are removal commands; see hasRoom
 		needsAlign      bool // a proposal has failed
 		active          time.Time
 		stored          struct{ group, seq uint64 } // the origin has nothing to copy up to seq; zero if unknown
