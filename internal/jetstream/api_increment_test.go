@@ -121,6 +121,7 @@ func TestIncrementIsStoredLikeAPut(t *testing.T) {
 	if h := s.newestHeader("b", "k"); !strings.Contains(h, "Cleat-Message: why") {
 		t.Errorf("the header is %q", h)
 	}
+	s.await("KV_copy", hasMsgs(1)) // Republishing is asynchronous.
 	if got := s.request(apiPrefix+api.IncrementSubject+"copy.k", "", "").data; !strings.Contains(got, `"value":2`) {
 		t.Errorf("the republished value plus one is %s", got)
 	}
