@@ -209,11 +209,16 @@ func (o *rolloutFlags) show(r *clientRun, rows []fleet.Row) {
 		r.out.Printf("No host reports on %s > %s\n", o.Bucket, o.Filter)
 		return
 	}
-	columns := []any{"Host", "State", "Applied Revision", "Path", "Reported", "Error"}
+	columns := []any{"Host", "State", "Applied Revision", "Path", "Reported"}
+	errorsBelow := r.style.Terminal // A terminal cuts off the end of a long row.
+	if !errorsBelow {
+		columns = append(columns, "Error")
+	}
 	if slices.ContainsFunc(rows, func(row fleet.Row) bool { return row.OtherFiles != nil }) {
 		columns = append(columns, "Other Files")
 	}
 	t := r.style.NewTable("Rollout of "+o.Bucket+" > "+o.Filter, columns...)
+	var failures []string
 	for _, row := range rows {
 		applied, path, reported, failure, others := "unknown", "", "", "", ""
 		if row.Applied != nil {
@@ -224,13 +229,23 @@ func (o *rolloutFlags) show(r *clientRun, rows []fleet.Row) {
 		}
 		if row.Error != nil {
 			failure = fmt.Sprintf("revision %d: %s", *row.Revision, *row.Error)
+			failures = append(failures, row.Host+", "+failure)
 		}
 		if row.OtherFiles != nil {
 			others = fmt.Sprint(*row.OtherFiles)
 		}
-		t.AppendRow(table.Row{row.Host, o.stateText(row), applied, path, reported, failure, others}[:len(columns)])
+		cells := table.Row{row.Host, o.stateText(row), applied, path, reported}
+		if !errorsBelow {
+			cells = append(cells, failure)
+		}
+		t.AppendRow(append(cells, others)[:len(columns)])
 	}
 	cli.Render(r.out, t)
+	if errorsBelow {
+		for _, failure := range failures {
+			r.out.Printf("%s\n", failure)
+		}
+	}
 }
 
 // stateText returns a row's state, and what qualifies it.

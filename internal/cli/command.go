@@ -132,7 +132,8 @@ func Group(cmd *cobra.Command) *cobra.Command {
 			return cmd.Help()
 		}
 		e := Usagef("unknown command %q for %q", args[0], cmd.CommandPath())
-		if e.Hints = hintsForTask(cmd, args[0]); e.Hints == nil {
+		e.Hints = hintsForTask(cmd, args)
+		if e.Hints == nil {
 			for _, s := range suggestions(cmd, args[0]) {
 				e.Hints = append(e.Hints, "did you mean "+s+"?")
 			}

@@ -30,7 +30,7 @@ var HealthHints = []string{"check the health of the servers: cleat cluster check
 
 var taskHints = []taskHint{
 	{[]string{"undo"}, rootAndKV, []string{"find the revision of the mistake: cleat kv log BUCKET KEY",
-		"undo it and the key's later changes: cleat kv rollback BUCKET KEY --before REVISION", "without KEY, that rolls back the whole bucket"}},
+		"undo it and the key's later changes: cleat kv rollback BUCKET KEY --before REVISION", "without the key, that rolls back the whole bucket"}},
 	{[]string{"cp", "copy"}, rootAndKV, []string{"copy a value: cleat kv get BUCKET KEY --raw >FILE && cleat kv put BUCKET OTHER --file FILE",
 		"copy a bucket's keys: cleat kv export BUCKET --file keys.yaml && cleat kv import OTHER keys.yaml"}},
 	{[]string{"dump"}, rootAndKV, []string{"print the keys and their values: cleat kv export BUCKET",
@@ -50,14 +50,33 @@ var taskHints = []taskHint{
 	{[]string{"decr", "decrby", "decrement"}, rootAndKV, []string{"subtract from the number in a key: cleat kv incr BUCKET KEY -1"}},
 }
 
-// hintsForTask returns the hints for an unknown command of a group, or nil.
-func hintsForTask(group *cobra.Command, word string) []string {
+// hintsForTask returns the hints for an unknown command of a group, which is args[0], or nil.
+func hintsForTask(group *cobra.Command, args []string) []string {
 	for _, t := range taskHints {
-		if slices.Contains(t.words, strings.ToLower(word)) && slices.Contains(t.groups, group.Name()) {
-			return slices.Clone(t.hints)
+		if !slices.Contains(t.words, strings.ToLower(args[0])) || !slices.Contains(t.groups, group.Name()) {
+			continue
 		}
+		hints := slices.Clone(t.hints)
+		if group.Name() == "kv" { // Elsewhere, the arguments follow the order of another tool.
+			names := typedNames(args[1:])
+			for i, hint := range hints {
+				hints[i] = names.Replace(hint)
+			}
+		}
+		return hints
 	}
 	return nil
+}
+
+// typedNames replaces the placeholders BUCKET and KEY by the first two arguments, so that a hint can be pasted.
+func typedNames(args []string) *strings.Replacer {
+	var pairs []string
+	for i, placeholder := range []string{" BUCKET", " KEY"} {
+		if i < len(args) {
+			pairs = append(pairs, placeholder, " "+oneLine(Words(args[i])))
+		}
+	}
+	return strings.NewReplacer(pairs...)
 }
 
 // filterCommands names the command that does the work of another for all keys of a filter.

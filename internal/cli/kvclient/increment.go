@@ -2,6 +2,7 @@ package kvclient
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
@@ -30,14 +31,20 @@ func (w *Writer) Increment(ctx context.Context, key string, amount int64) (natsk
 
 // ExplainIncrement is ExplainWrite for an increment.
 func (c Client) ExplainIncrement(ctx context.Context, err error, bucket, key string) error {
-	explained := c.ExplainWrite(ctx, err, bucket, key)
+	explained, showValue := c.ExplainWrite(ctx, err, bucket, key), "show the value: cleat kv get "+cli.Words(bucket, key)
+	refused := func(reason *api.Error, hint string) error {
+		return &cli.Error{Code: cli.ExitCode(explained), Err: fmt.Errorf("cannot increment %s > %s: %s", bucket, key, reason.Description),
+			Hints: []string{"nothing was changed; " + hint}}
+	}
 	switch {
-	case natskv.HasCode(err, api.ErrNotInteger.ErrCode, api.ErrIncrementOverflow.ErrCode):
-		return cli.WithHints(explained, "nothing was changed; show the value: cleat kv get "+cli.Words(bucket, key))
+	case natskv.HasCode(err, api.ErrNotInteger.ErrCode):
+		return refused(api.ErrNotInteger, showValue)
+	case natskv.HasCode(err, api.ErrIncrementOverflow.ErrCode):
+		return refused(api.ErrIncrementOverflow, showValue)
 	case natskv.HasCode(err, api.ErrIncrementOfLock.ErrCode):
-		return cli.WithHints(explained, "nothing was changed; give the counter a key of its own")
+		return refused(api.ErrIncrementOfLock, "give the counter a key of its own")
 	case !natskv.NoEffect(err):
-		return cli.WithHints(explained, "running it again may count twice; show the value: cleat kv get "+cli.Words(bucket, key))
+		return cli.WithHints(explained, "running it again may count twice; "+showValue)
 	}
 	return explained
 }
