@@ -22,12 +22,12 @@ import (
 )
 
 // BenchmarkRetainedPut overwrites random keys with and without a retention window. cpu-ns/op includes checkpoints,
-// compaction and garbage collection, so use a fixed number of puts, such as -benchtime 1000000x. A window of 2s is full
-// after 32,000 puts.
+// compaction and garbage collection, so use a fixed number of puts, such as -benchtime 1000000x. A window of 8s is full
+// after 128,000 puts.
 func BenchmarkRetainedPut(b *testing.B) {
 	for _, kind := range retainEngines {
-		for _, keys := range []int{20_000, 500_000} {
-			for _, window := range []string{"none", "format8", "24h", "2s"} {
+		for _, keys := range []int{20_000, 100_000, 500_000} {
+			for _, window := range []string{"none", "format8", "24h", "8s"} {
 				b.Run(fmt.Sprintf("%s/keys=%d/%s", kind, keys, window), func(b *testing.B) {
 					benchmarkRetainedPut(b, kind, keys, window)
 				})
