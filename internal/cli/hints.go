@@ -50,6 +50,9 @@ var taskHints = []taskHint{
 	{[]string{"decr", "decrby", "decrement"}, rootAndKV, []string{"subtract from the number in a key: cleat kv incr BUCKET KEY -1"}},
 }
 
+// bucketFirst are the guesses that people type with a bucket and a key. The others may have the arguments of another tool.
+var bucketFirst = []string{"undo", "dump"}
+
 // hintsForTask returns the hints for an unknown command of a group, which is args[0], or nil.
 func hintsForTask(group *cobra.Command, args []string) []string {
 	for _, t := range taskHints {
@@ -57,7 +60,7 @@ func hintsForTask(group *cobra.Command, args []string) []string {
 			continue
 		}
 		hints := slices.Clone(t.hints)
-		if group.Name() == "kv" { // Elsewhere, the arguments follow the order of another tool.
+		if slices.Contains(bucketFirst, t.words[0]) {
 			names := typedNames(args[1:])
 			for i, hint := range hints {
 				hints[i] = names.Replace(hint)

@@ -119,7 +119,10 @@ func TestIncrementIsTheSameEverywhere(t *testing.T) {
 			if ttl := r.adds("n", 1, 0, 4).Get(header.TTL); ttl != "1h0m0s" {
 				t.Errorf("the kept TTL is %q", ttl)
 			}
-			r.adds("n", 1, time.Second, 5)
+			// Not with adds: after a slow fsync, the key may expire before it is read back.
+			if got, err := r.counters.Increment(r.ctx, "n", api.IncrementRequest{TTL: time.Second}); err != nil || got.Value != 5 {
+				t.Fatalf("with a short TTL: %+v, %v", got, err)
+			}
 			for r.last("n").Exists() {
 				time.Sleep(50 * time.Millisecond)
 			}
