@@ -71,7 +71,7 @@ func (f *fleet) start(c *cluster) error {
 	defer cancel()
 	n := c.workload.fleet
 	f.conns, f.views, f.members = make([]*nats.Conn, n+1), make([]*cleatkv.View, n), make([]*cleatkv.Registration, n)
-	js, err := f.connect(c, n)
+	js, err := f.connect(c, n, c.clients...)
 	if err != nil {
 		return err
 	}
@@ -87,8 +87,8 @@ func (f *fleet) start(c *cluster) error {
 	return inParallel(n, func(i int) error { return f.join(ctx, c, i) })
 }
 
-func (f *fleet) connect(c *cluster, i int) (_ jetstream.JetStream, err error) {
-	f.conns[i], err = nats.Connect(strings.Join(c.clients, ","), cleatkv.Failover(), nats.Secure(c.tls), nats.Timeout(10*time.Second),
+func (f *fleet) connect(c *cluster, i int, servers ...string) (_ jetstream.JetStream, err error) {
+	f.conns[i], err = nats.Connect(strings.Join(servers, ","), cleatkv.Failover(), nats.Secure(c.tls), nats.Timeout(10*time.Second),
 		nats.UserInfo(appUser, password), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	if err != nil {
 		return nil, err
@@ -96,8 +96,19 @@ func (f *fleet) connect(c *cluster, i int) (_ jetstream.JetStream, err error) {
 	return jetstream.New(f.conns[i])
 }
 
+// moveWriter connects the writer to one server.
+func (f *fleet) moveWriter(c *cluster, server int) error {
+	i := len(f.conns) - 1
+	f.conns[i].Close()
+	js, err := f.connect(c, i, c.clients[server])
+	if err == nil {
+		f.writer, err = js.KeyValue(context.Background(), bucket)
+	}
+	return err
+}
+
 func (f *fleet) join(ctx context.Context, c *cluster, i int) error {
-	js, err := f.connect(c, i)
+	js, err := f.connect(c, i, c.clients...)
 	if err != nil {
 		return err
 	}
@@ -184,6 +195,10 @@ func fleetChange(t *trial) (m metrics, err error) {
 func fleetFailover(t *trial) (metrics, error) {
 	leader, err := t.settledLeader()
 	if err != nil {
+		return nil, err
+	}
+	// A put that is sent to the killed server waits for its timeout, which would hide the time of the delivery.
+	if err := t.fleet.moveWriter(t.cluster, (leader+1)%len(t.cluster.clients)); err != nil {
 		return nil, err
 	}
 	t.cluster.servers[leader].Kill()
