@@ -30,7 +30,8 @@ var HealthHints = []string{"check the health of the servers: cleat cluster check
 
 var taskHints = []taskHint{
 	{[]string{"undo"}, rootAndKV, []string{"find the revision of the mistake: cleat kv log BUCKET KEY",
-		"undo it and the key's later changes: cleat kv rollback BUCKET KEY --before REVISION", "without the key, that rolls back the whole bucket"}},
+		"undo it and the key's later changes: cleat kv rollback BUCKET KEY --before REVISION", "without the key, that rolls back the whole bucket",
+		"in a bucket with --history instead of --retain, restore an earlier value: cleat kv revert BUCKET KEY REVISION"}},
 	{[]string{"cp", "copy"}, rootAndKV, []string{"copy a value: cleat kv get BUCKET KEY --raw >FILE && cleat kv put BUCKET OTHER --file FILE",
 		"copy a bucket's keys: cleat kv export BUCKET --file keys.yaml && cleat kv import OTHER keys.yaml"}},
 	{[]string{"dump"}, rootAndKV, []string{"print the keys and their values: cleat kv export BUCKET",
@@ -103,7 +104,7 @@ func hintForFlag(cmd *cobra.Command, err error) string {
 			return "select the keys below a prefix with a filter: cleat kv " + with + " BUCKET 'PREFIX.>' (a prefix must end at a dot, not a slash)"
 		}
 	case "json", "yaml", "csv":
-		if has("output") {
+		if has("output") || !cmd.HasParent() { // Before the command's name, the root parses the flag.
 			return "choose the output format with -o " + name
 		}
 	case "rev":
