@@ -54,7 +54,7 @@ var taskHints = []taskHint{
 // bucketFirst are the guesses that people type with a bucket and a key. The others may have the arguments of another tool.
 var bucketFirst = []string{"undo", "dump"}
 
-// hintsForTask returns the hints for an unknown command of a group, which is args[0], or nil.
+// hintsForTask returns the hints for the unknown command args[0] in a group, or nil if it has none.
 func hintsForTask(group *cobra.Command, args []string) []string {
 	for _, t := range taskHints {
 		if !slices.Contains(t.words, strings.ToLower(args[0])) || !slices.Contains(t.groups, group.Name()) {
@@ -104,8 +104,11 @@ func hintForFlag(cmd *cobra.Command, err error) string {
 			return "select the keys below a prefix with a filter: cleat kv " + with + " BUCKET 'PREFIX.>' (a prefix must end at a dot, not a slash)"
 		}
 	case "json", "yaml", "csv":
-		if has("output") || !cmd.HasParent() { // Before the command's name, the root parses the flag.
+		if has("output") {
 			return "choose the output format with -o " + name
+		}
+		if !cmd.HasParent() { // The flag precedes the command's name, and some commands have no -o.
+			return "most commands choose the output format with -o " + name
 		}
 	case "rev":
 		for _, flag := range []string{"revision", "before", "at"} {
