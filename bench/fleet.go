@@ -96,7 +96,7 @@ func (f *fleet) connect(c *cluster, i int, servers ...string) (_ jetstream.JetSt
 	return jetstream.New(f.conns[i])
 }
 
-// moveWriter connects the writer to one server.
+// moveWriter reconnects the writer to the given server.
 func (f *fleet) moveWriter(c *cluster, server int) error {
 	i := len(f.conns) - 1
 	f.conns[i].Close()

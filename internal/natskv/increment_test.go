@@ -119,7 +119,7 @@ func TestIncrementIsTheSameEverywhere(t *testing.T) {
 			if ttl := r.adds("n", 1, 0, 4).Get(header.TTL); ttl != "1h0m0s" {
 				t.Errorf("the kept TTL is %q", ttl)
 			}
-			// Not with adds: after a slow fsync, the key may expire before it is read back.
+			// r.adds would read the key back, and after a slow fsync it may have expired by then.
 			if got, err := r.counters.Increment(r.ctx, "n", api.IncrementRequest{TTL: time.Second}); err != nil || got.Value != 5 {
 				t.Fatalf("with a short TTL: %+v, %v", got, err)
 			}
