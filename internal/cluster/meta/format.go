@@ -17,7 +17,7 @@ import (
 //	6  conditional commands about servers; members decide when to reset an in-memory stream; a redirected plan
 //	   can keep a replica
 //	7  and later: see the constants below
-const Format = 15
+const Format = 16
 
 // FormatBase is the oldest cluster format that is compatible with this build. Given the same commands, a server of that
 // format stores the same records as this build, so their replicas can be compared. A feature of a later format is used
@@ -92,6 +92,10 @@ const (
 	FormatFilterChecks = 14 // a transaction can check that a filter has no new keys
 
 	FormatIncrement = 15 // a key's number is changed by one command; see stream.KindIncrement
+
+	FormatKeyEnd = 16 // the expiry of a key's newest revision removes its older ones
+
+	FormatCopies = 16 // restores, mirrors and sources keep the deadlines and size verdicts of their origins
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
