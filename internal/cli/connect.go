@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,7 +15,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nkeys"
-	"golang.org/x/net/proxy"
 
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -61,38 +59,23 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	if err != nil {
 		return nil, err
 	}
-	dialer, err := newDialer(ctx, settings.SocksProxy, o.Timeout)
+	dialer, err := newDialer(settings.SocksProxy, o.Timeout)
 	if err != nil {
 		return nil, err
 	}
 	login := &login{options: *o, context: name, url: settings.URL, log: log}
-	opts = append(opts, login.install, nats.SetCustomDialer(dialer), nats.Name(o.ConnectionName), nats.Timeout(o.Timeout), nats.MaxReconnects(-1),
+	opts = append(opts, login.install, nats.Name(o.ConnectionName), nats.Timeout(o.Timeout), nats.MaxReconnects(-1),
 		// With a nearly fixed pause, retries can synchronize with other clients, so that a round-robin load balancer
 		// sends every one to the same hung server.
-		nats.ReconnectWait(time.Second), nats.ReconnectJitter(time.Second, time.Second),
-		nats.ErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
-			s.asyncError(nc, sub, err)
-			login.failed(err)
-		}),
-		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) {
-			if err != nil {
-				fmt.Fprintf(log, "cleat: disconnected: %s, will reconnect\n", message(err))
-			}
-		}),
-		nats.ReconnectHandler(func(nc *nats.Conn) {
-			if login.succeeded() {
-				s.denied.Store(nil) // The refusal explains no later timeout.
-			}
-			fmt.Fprintf(log, "cleat: reconnected to %s\n", StripURLs(nc.ConnectedUrl()))
-		}))
-	s.Conn.Conn, err = nats.Connect(s.URL, opts...)
-	dialer.connected()
+		nats.ReconnectWait(time.Second), nats.ReconnectJitter(time.Second, time.Second))
+	s.Conn.Conn, err = connectAny(ctx, dialer, s.URL, opts)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
 		return nil, connectError(err, s.URL, settings.URL != "")
 	}
+	s.handleEvents(login, log)
 	js, err := newJetStream(s.Conn, settings, o, log)
 	if err != nil {
 		s.Conn.Close()
@@ -100,6 +83,25 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	}
 	s.JS = natskv.NewAPI(js, s.Conn)
 	return s, nil
+}
+
+// handleEvents installs the connection's callbacks. As options, they would also report on abandoned attempts.
+func (s *Session) handleEvents(login *login, log io.Writer) {
+	s.Conn.SetErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
+		s.asyncError(nc, sub, err)
+		login.failed(err)
+	})
+	s.Conn.SetDisconnectErrHandler(func(_ *nats.Conn, err error) {
+		if err != nil {
+			fmt.Fprintf(log, "cleat: disconnected: %s, will reconnect\n", message(err))
+		}
+	})
+	s.Conn.SetReconnectHandler(func(nc *nats.Conn) {
+		if login.succeeded() {
+			s.denied.Store(nil) // The refusal explains no later timeout.
+		}
+		fmt.Fprintf(log, "cleat: reconnected to %s\n", StripURLs(nc.ConnectedUrl()))
+	})
 }
 
 // API returns the client core on this connection.
@@ -307,66 +309,4 @@ func jwtOption(jwt, seed string) nats.Option {
 	// A bearer JWT needs no signature.
 	return nats.UserJWT(func() (string, error) { return jwt, nil },
 		func([]byte) ([]byte, error) { return nil, nil })
-}
-
-// dialer connects, through a proxy if there is one. Until the client is connected, the
-// end of ctx closes what it dialled, so that an interrupt is not held up by a server that says nothing.
-type dialer struct {
-	ctx  context.Context
-	dial func(ctx context.Context, network, addr string) (net.Conn, error)
-
-	mu struct {
-		sync.Mutex
-		connected bool
-		release   []func() bool // each unties a connection from ctx
-	}
-}
-
-func (d *dialer) Dial(network, addr string) (net.Conn, error) {
-	d.mu.Lock()
-	ctx := d.ctx
-	if d.mu.connected { // An interrupted command may still need to reconnect, for example to release its lock.
-		ctx = context.WithoutCancel(ctx)
-	}
-	d.mu.Unlock()
-	conn, err := d.dial(ctx, network, addr)
-	if err != nil {
-		return nil, err
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if !d.mu.connected {
-		d.mu.release = append(d.mu.release, context.AfterFunc(d.ctx, func() { conn.Close() }))
-	}
-	return conn, nil
-}
-
-func (d *dialer) connected() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.mu.connected = true
-	for _, release := range d.mu.release {
-		release()
-	}
-	d.mu.release = nil
-}
-
-func newDialer(ctx context.Context, socks string, timeout time.Duration) (*dialer, error) {
-	direct := &net.Dialer{Timeout: timeout}
-	if socks == "" {
-		return &dialer{ctx: ctx, dial: direct.DialContext}, nil
-	}
-	u, err := url.Parse(socks)
-	if err != nil {
-		return nil, Usagef("invalid --socks-proxy %q", config.RedactURL(socks))
-	}
-	p, err := proxy.FromURL(u, direct)
-	if err != nil {
-		return nil, Usagef("invalid --socks-proxy %q: %v", config.RedactURL(socks), err)
-	}
-	through, ok := p.(proxy.ContextDialer)
-	if !ok {
-		return nil, Usagef("--socks-proxy %q cannot be used", config.RedactURL(socks))
-	}
-	return &dialer{ctx: ctx, dial: through.DialContext}, nil
 }

@@ -102,7 +102,7 @@ func TestConnectEndsWithContext(t *testing.T) {
 
 // Proxies other than SOCKS5 are refused.
 func TestUnknownProxy(t *testing.T) {
-	if _, err := newDialer(context.Background(), "ftp://x", time.Second); ExitCode(err) != ExitUsage {
+	if _, err := newDialer("ftp://x", time.Second); ExitCode(err) != ExitUsage {
 		t.Errorf("error %v, want one of usage", err)
 	}
 }
