@@ -20,7 +20,4 @@ func Detach(*exec.Cmd) {}
 // acknowledged write.
 func Terminate(p *os.Process) error { return p.Kill() }
 
-// Shell returns a command that runs a command line in the system's shell.
-func Shell(line string) *exec.Cmd { return exec.Command("cmd", "/C", line) }
-
 func stopGroup(p *os.Process, _ bool) { _ = p.Kill() }
