@@ -7,10 +7,8 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strings"
 )
-
-// StateDir is where an export in place keeps its state. It always has the file StateLock.
-const StateDir, StateLock = ".cleat", "lock"
 
 // Source is a directory as Read has found it.
 type Source struct {
@@ -45,7 +43,7 @@ func Read(dir string, exclude []Pattern) (Source, error) {
 				s.repositories = append(s.repositories, path.Dir(name))
 			}
 			return fs.SkipDir
-		case name == StateDir && isState(local):
+		case isState(local):
 			return fs.SkipDir
 		case slices.ContainsFunc(exclude, func(p Pattern) bool { return p.matches(name, info.IsDir()) }):
 			return fs.SkipDir
@@ -69,16 +67,15 @@ func Read(dir string, exclude []Pattern) (Source, error) {
 	return s, err
 }
 
-func isState(dir string) bool {
-	_, err := os.Lstat(filepath.Join(dir, StateLock))
-	return err == nil
-}
-
 // linkError refuses a symbolic link. Kubernetes mounts a volume as links into ..data, and those cannot be replaced.
 func linkError(link string) error {
 	data := filepath.Join(filepath.Dir(link), "..data")
 	if _, err := os.Readlink(data); err == nil {
 		return fmt.Errorf("%s is a mounted ConfigMap or Secret, whose files are symbolic links: use --dir %s", filepath.Dir(link), data)
+	}
+	if dir, _ := filepath.Abs(filepath.Dir(link)); strings.HasSuffix(dir, "-enabled") { // Debian's layout. Without the link, a site is disabled.
+		return fmt.Errorf("%s is a symbolic link, which cannot be stored: replace it with the file that it points to, "+
+			"because the service also loads regular files from %s", link, filepath.Base(dir))
 	}
 	return fmt.Errorf("%s is a symbolic link: replace it with a copy, or leave it out with --exclude", link)
 }

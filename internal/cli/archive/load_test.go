@@ -83,3 +83,13 @@ func TestMountedConfigMap(t *testing.T) {
 		t.Errorf("got %v, %v", tree.Names(), err)
 	}
 }
+
+func TestLinkOfAnEnabledSite(t *testing.T) {
+	dir := checkout(t, "sites-available/shop sites-enabled/blog")
+	if err := os.Symlink("../sites-available/shop", filepath.Join(dir, "sites-enabled/shop")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Load(dir); err == nil || strings.Contains(err.Error(), "--exclude") || !strings.Contains(err.Error(), "regular files from sites-enabled") {
+		t.Errorf("got %v", err)
+	}
+}
