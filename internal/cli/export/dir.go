@@ -228,6 +228,11 @@ func (d directory) install(tree archive.Tree) error {
 	if err != nil {
 		return err
 	}
+	if len(old) > 0 {
+		if err := d.preserveTree(tree); err != nil {
+			return err
+		}
+	}
 	if err := d.record(append(tree.Names(), old...)); err != nil { // A crash may leave either tree.
 		return err
 	}

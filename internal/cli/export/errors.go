@@ -2,6 +2,7 @@ package export
 
 import (
 	"errors"
+	"slices"
 	"syscall"
 
 	"github.com/cleatkv/cleat/internal/cli/archive"
@@ -9,17 +10,23 @@ import (
 )
 
 var (
-	errIncomplete = errors.New("an import or a rollback is incomplete")
-	errNoKey      = errors.New("key not found")
-	errForeign    = errors.New("the directory has files that the export did not write")
-	errMountPoint = errors.New("a mount point cannot be replaced")
-	errNoExchange = errors.New("the file system cannot exchange two directories in one step")
-	errInTheWay   = errors.New("the archive has a file in place of a directory that contains other files")
-	errInnerMount = errors.New("a mount point inside the directory cannot be changed")
-	errClaimed    = errors.New("the export of another key is running in the directory")
-	errUnusable   = errors.New("unusable") // of a record in a state directory
-	errReserved   = errors.New("the archive contains " + innerState + ", where --in-place keeps its state")
+	errIncomplete  = errors.New("an import or a rollback is incomplete")
+	errNoKey       = errors.New("key not found")
+	errForeign     = errors.New("the directory has files that the export did not write")
+	errMountPoint  = errors.New("a mount point cannot be replaced")
+	errNoExchange  = errors.New("the file system cannot exchange two directories in one step")
+	errInTheWay    = errors.New("the archive has a file in place of a directory that contains other files")
+	errInnerMount  = errors.New("a mount point inside the directory cannot be changed")
+	errDirLink     = errors.New("the archive would replace a link to a directory")
+	errInnerExport = errors.New("the archive would change a file that another export has written")
+	errNoCopy      = errors.New("cannot keep a copy of a file of the host")
+	errClaimed     = errors.New("the export of another key is running in the directory")
+	errUnusable    = errors.New("unusable") // of a record in a state directory
+	errReserved    = errors.New("the archive contains " + innerState + ", where --in-place keeps its state")
 )
+
+// refusals are the errors of Replace that another content may avoid.
+var refusals = []error{errInTheWay, errInnerMount, errReserved, errDirLink, errInnerExport, errNoCopy}
 
 // checkError is the failure of File.Check.
 type checkError struct{ cause error }
@@ -29,7 +36,7 @@ func (e checkError) Unwrap() error { return e.cause }
 
 // BlamesContent reports whether Replace has refused this content, and may accept another.
 func BlamesContent(err error) bool {
-	return errors.As(err, new(checkError)) || errors.Is(err, errInTheWay) || errors.Is(err, errInnerMount) || errors.Is(err, errReserved)
+	return errors.As(err, new(checkError)) || slices.ContainsFunc(refusals, func(r error) bool { return errors.Is(err, r) })
 }
 
 // heldError is a Keeper's refusal. It names only keys.
@@ -53,7 +60,7 @@ func Reason(err error) string {
 			return known.Error() + "; see --in-place"
 		}
 	}
-	for _, known := range []error{errNoKey, errInTheWay, errInnerMount, errReserved, errClaimed, archive.ErrTooLarge, archive.ErrInvalid} {
+	for _, known := range append([]error{errNoKey, errClaimed, archive.ErrTooLarge, archive.ErrInvalid}, refusals...) {
 		if errors.Is(err, known) {
 			return known.Error()
 		}

@@ -17,11 +17,11 @@ import (
 // merger changes a directory in place, and leaves the files of others alone. All its changes go through an os.Root, so
 // none follows a link out of the directory. A change takes these steps, each of them durable:
 //
-//  1. Stage the new files in the state directory. A full disk stops the change here, without an effect.
+//  1. Stage the new files in the state directory, and copy the host's content there. A full disk stops the change here.
 //  2. Store the layout as pending. After a crash from here on, the next export completes the change.
 //  3. Add the new names to those that exports may delete.
 //  4. Rename the files into place, and delete those that have left.
-//  5. Drop the deleted names, and the pending layout.
+//  5. Store the ledger. Drop the deleted names, and the pending layout.
 type merger struct {
 	directory
 	root  *os.Root
@@ -168,32 +168,37 @@ func (m merger) apply(l layout) (changed bool, err error) {
 		return false, err
 	}
 	if len(p.steps()) == 0 {
-		return false, m.finish(p)
+		return false, m.finish(p, written)
 	}
 	if m.Check != nil {
-		if err := m.checkCopy(s, l, p); err != nil {
+		if err := m.checkCopy(s, p); err != nil {
 			return false, err
 		}
-		if _, p, err = m.plan(l, written); err != nil { // The check may have taken a long time.
+		if s, p, err = m.plan(l, written); err != nil { // The check may have taken a long time.
 			return false, err
 		}
 	}
-	if err := m.stage(l, p); err != nil {
+	if err := m.stage(p); err != nil {
 		return false, err
 	}
 	if err := m.before(); err != nil {
 		return false, err
 	}
-	if err := m.inner.store(pendingFile, l); err != nil {
+	copies := m.newCopier(m.inner)
+	if err := copies.preserve(s, p.steps(), written); err != nil {
+		return false, err
+	}
+	copies.recall(p.remove)
+	if err := m.inner.store(pendingFile, p.target); err != nil {
 		return false, err
 	}
 	if err := m.inner.write(namesFile, encodeNames(slices.Concat(written, p.names))); err != nil {
 		return true, err // The pending layout is as good as a change.
 	}
-	if err := m.commit(l, p); err != nil {
+	if err := m.commit(p); err != nil {
 		return true, err
 	}
-	m.warn(m.finish(p)) // It is no error, because the caller must reload the service.
+	m.warn(m.finish(p, written)) // It is no error, because the caller must reload the service.
 	return true, nil
 }
 
@@ -209,10 +214,10 @@ func (m merger) plan(l layout, written []string) (survey, plan, error) {
 func stagedName(i int) string { return fmt.Sprint(innerState, "/", stagedPrefix, i) }
 
 // stage writes the new files. They stay private until commit, because their own directories may be.
-func (m merger) stage(l layout, p plan) (err error) {
+func (m merger) stage(p plan) (err error) {
 	m.unstage()
 	for i, name := range p.write {
-		switch e := l.Entries[name]; e.Kind {
+		switch e := p.target.Entries[name]; e.Kind {
 		case symlink:
 			err = m.root.Symlink(string(e.Data), stagedName(i))
 		case archive.File, archive.Executable:
@@ -235,12 +240,12 @@ func (m merger) unstage() {
 	}
 }
 
-func (m merger) commit(l layout, p plan) error {
+func (m merger) commit(p plan) error {
 	if err := m.remove(p.clear); err != nil {
 		return err
 	}
 	for i, name := range p.write {
-		if err := m.place(name, stagedName(i), l.Entries[name]); err != nil {
+		if err := m.place(name, stagedName(i), p.target.Entries[name]); err != nil {
 			return writeError(filepath.Join(m.Path, name), err)
 		}
 	}
@@ -333,8 +338,9 @@ func withExecutable(mode fs.FileMode, executable bool) fs.FileMode {
 	return mode &^ 0o111
 }
 
-// finish records the names of a complete change. It writes nothing if they are recorded already.
-func (m merger) finish(p plan) (err error) {
+// finish records a complete change. It writes nothing if that is recorded already.
+func (m merger) finish(p plan, written []string) (err error) {
+	m.warn(m.inner.storeLedger(m.inner.ledger().after(p, written)))
 	names := encodeNames(p.names)
 	if old, missing := m.inner.ReadFile(namesFile); missing != nil || !slices.Equal(old, names) {
 		err = m.inner.write(namesFile, names)

@@ -14,7 +14,7 @@ import (
 )
 
 // checkCopy copies the directory, carries out the plan there, and runs the check on the result.
-func (m merger) checkCopy(s survey, l layout, p plan) error {
+func (m merger) checkCopy(s survey, p plan) error {
 	dir, top, err := m.createCopy()
 	if err != nil {
 		return err
@@ -32,10 +32,10 @@ func (m merger) checkCopy(s survey, l layout, p plan) error {
 	if err := root.Mkdir(innerState, 0o700); err != nil {
 		return err
 	}
-	if err := c.stage(l, p); err != nil {
+	if err := c.stage(p); err != nil {
 		return err
 	}
-	if err := cmp.Or(c.commit(l, p), root.RemoveAll(innerState)); err != nil {
+	if err := cmp.Or(c.commit(p), root.RemoveAll(innerState)); err != nil {
 		return err
 	}
 	return m.check(dir)

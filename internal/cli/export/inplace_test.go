@@ -167,7 +167,7 @@ func TestInPlaceFollowsNoLink(t *testing.T) {
 	s.merges("gone/ gone/x=1", "gone/ gone/x=1")
 	s.must(os.WriteFile(filepath.Join(outside, "x"), []byte("outside"), 0o600))
 	s.must(os.RemoveAll(s.at("gone")))
-	s.add(fmt.Sprintf("d>%s f>%[1]s/x gone>%[1]s", outside))
+	s.add(fmt.Sprintf("d>%s/x f>%[1]s/x gone>%[1]s", outside))
 	s.merges("d/ d/x=1 f=1", "d/ d/x=1 f=1 gone>"+outside)
 	s.must(os.RemoveAll(s.at(innerState)))
 	s.add(innerState + ">" + outside)
@@ -239,7 +239,7 @@ func TestInPlaceCompletesAnInterruptedChange(t *testing.T) {
 	s.has("a=2 b=2 c=2 other=mine")
 	interrupt("added=3 b=3", "a=2 added=3 b=2 c=2 other=mine")
 	s.merges("c=4", "c=4 other=mine")
-	if left := s.listing(s.at(innerState)); left != "lock= names=c" {
+	if left := s.listing(s.at(innerState)); !strings.HasPrefix(left, "lock= names=c sums=") {
 		t.Errorf("the state is %q", left)
 	}
 }
@@ -286,7 +286,7 @@ func TestRevertOfAFile(t *testing.T) {
 	s.Path = filepath.Join(t.TempDir(), "a.conf")
 	dir := filepath.Dir(s.Path)
 	s.try(&Content{Data: []byte("bad")}, nil)
-	if trial := s.LoadTrial(); *trial.Fallback != (Fallback{Empty: true, Revision: 7}) {
+	if trial := s.LoadTrial(); *trial.Fallback != (Fallback{First: true, Empty: true, Revision: 7}) {
 		t.Errorf("the fallback is %+v", trial.Fallback)
 	}
 	s.revert()

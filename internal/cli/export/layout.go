@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"runtime"
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/cli/archive"
@@ -21,6 +22,7 @@ const symlink archive.Kind = "link"
 type layout struct {
 	Entries map[string]entry
 	Names   []string // sorted; the entries that a later export may delete
+	Reverts bool     // it is a fallback
 }
 
 type entry struct {
@@ -110,18 +112,27 @@ func (s survey) read(name string) (e entry, err error) {
 
 func (s survey) holds(name string, want entry) bool {
 	info := s.found[name]
-	if info == nil || kindOf(info) != want.Kind || info.Mode().IsRegular() && info.Size() != int64(len(want.Data)) {
+	if info == nil || kindOf(info) != storable(want.Kind) || info.Mode().IsRegular() && info.Size() != int64(len(want.Data)) {
 		return false
 	}
 	e, err := s.read(name)
 	return err == nil && bytes.Equal(e.Data, want.Data)
 }
 
+// storable returns the kind that an entry has on the disk. Windows has no executable bit.
+func storable(kind archive.Kind) archive.Kind {
+	if kind == archive.Executable && runtime.GOOS == "windows" {
+		return archive.File
+	}
+	return kind
+}
+
 // plan lists the steps to a layout, in their order. Deletes come last, so that no file loses what it includes before its
 // own new content is there.
 type plan struct {
-	clear  []string // what must go because a name changes between file and directory; entries precede their directory
-	write  []string // a directory precedes its entries
+	target layout   // as far as it may be written, and in the directory's spelling
+	clear  []string // what must go because a name changes its case, or between file and directory; entries precede their directory
+	write  []string // sorted, so a directory precedes its entries
 	remove []string // entries precede their directory
 	names  []string // what exports may delete afterwards
 }
@@ -130,11 +141,19 @@ func (p plan) steps() []string { return slices.Concat(p.clear, p.write, p.remove
 
 // plan compares the directory with a layout. written has the names that exports may delete.
 func (s survey) plan(l layout, written []string) (plan, error) {
-	p, occupied := plan{names: slices.Clone(l.Names)}, maps.Clone(s.closed)
+	ceded := s.ceded(written)
+	l, recased := s.respell(l, ceded)
+	if err := s.spare(&l, ceded); err != nil {
+		return plan{}, err
+	}
+	p, occupied := plan{target: l, names: slices.Clone(l.Names)}, maps.Clone(s.closed)
 	for _, name := range slices.Backward(s.names()) {
 		info := s.found[name]
 		want, wanted := l.Entries[name]
 		switch ours := has(written, name) && archive.KindOf(info.Mode()) != ""; {
+		case ceded[name] != "":
+		case recased[name]:
+			p.clear = append(p.clear, name)
 		case wanted && info.IsDir() == (want.Kind == archive.Directory):
 		case wanted && occupied[name]:
 			return p, fmt.Errorf("%w: rename that file, or move away what is in %s", errInTheWay, s.path(name))

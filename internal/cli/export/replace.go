@@ -27,14 +27,15 @@ const (
 
 // File is the destination of an export.
 type File struct {
-	Path      string
-	Dir       bool                         // it is a directory, and each Content has a Tree
-	InPlace   bool                         // the directory stays, and its files are replaced one by one
-	Claim     *Claim                       // with InPlace; may be nil
-	KeepInode bool                         // keep a file's inode if there is no Check, or if a rename is impossible
-	Check     func(candidate string) error // validates new content in a temporary file or directory; may be nil
-	Suffix    string                       // ends the name of the file that Check gets; by default, the extension of Path
-	Warn      func(error)
+	Path       string
+	Dir        bool                         // it is a directory, and each Content has a Tree
+	InPlace    bool                         // the directory stays, and its files are replaced one by one
+	Claim      *Claim                       // with InPlace; may be nil
+	KeepCopies bool                         // copy the host's content before replacing it, as InPlace always does; not with KeepInode
+	KeepInode  bool                         // keep a file's inode if there is no Check, or if a rename is impossible
+	Check      func(candidate string) error // validates new content in a temporary file or directory; may be nil
+	Suffix     string                       // ends the name of the file that Check gets; by default, the extension of Path
+	Warn       func(error)
 
 	// Before runs after Check and before the first change, which its error prevents. It may be nil. A rewrite that keeps
 	// the inode does not call it.
@@ -52,8 +53,17 @@ func (f File) Replace(c *Content) (changed bool, err error) {
 		return f.mergeTree(c.Tree)
 	}
 	if c.Tree != nil {
-		return f.replaceTree(c.Tree)
+		changed, err = f.replaceTree(c.Tree)
+	} else {
+		changed, err = f.replaceFile(c)
 	}
+	if err == nil {
+		f.warn(f.recordContent(c))
+	}
+	return changed, err
+}
+
+func (f File) replaceFile(c *Content) (changed bool, err error) {
 	changed, err = f.write(c.Data)
 	if err != nil {
 		return false, err
@@ -161,6 +171,9 @@ func (f File) rename(data []byte) error {
 		return err
 	}
 	if err := f.before(); err != nil {
+		return err
+	}
+	if err := f.preserveFile(); err != nil {
 		return err
 	}
 	switch err := errors.Unwrap(os.Rename(candidate.Name(), path)); {

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -23,14 +24,15 @@ const (
 	stateMode  = 0o755
 )
 
-// The files of a state directory.
+// The files of a state directory, beside the copies of the host's content.
 const (
-	lockFile     = archive.StateLock // locked during an export
-	namesFile    = "names"           // what exports have written, and may therefore delete
-	claimFile    = "key"             // see Claim
-	pendingFile  = "pending"         // the layout of an unfinished change in place
-	fallbackFile = "fallback"        // see Trial
-	failureFile  = "failure"         // see Trial
+	lockFile     = archive.StateLock   // locked during an export
+	namesFile    = "names"             // what exports have written, and may therefore delete
+	ledgerFile   = archive.StateLedger // see ledger
+	claimFile    = "key"               // see Claim
+	pendingFile  = "pending"           // the layout of an unfinished change in place
+	fallbackFile = "fallback"          // see Trial
+	failureFile  = "failure"           // see Trial
 )
 
 // stateBeside returns the state directory of a file, or of a directory that is exchanged.
@@ -165,7 +167,11 @@ func createSynced(root *os.Root, name string, data []byte) error {
 	return cmp.Or(err, f.Sync(), f.Close())
 }
 
+// syncIn makes the entries of a directory durable, where the system can.
 func syncIn(root *os.Root, dir string) error {
+	if runtime.GOOS == "windows" { // It denies the flush of a directory that is open for reading.
+		return nil
+	}
 	f, err := root.Open(dir)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package export
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -21,15 +22,18 @@ type Trial struct {
 
 // Fallback describes the saved content of a destination.
 type Fallback struct {
-	Empty    bool   // there were no files to save
+	First    bool   // the host has had no earlier version, although it may have files of its own
+	Empty    bool   // there were no files to save; only 0.9 reads it, after a downgrade
 	Revision uint64 // 0 if unknown
 }
 
 // Failure records that the reload of a version has failed.
 type Failure struct {
-	ID    string // of the version
-	Count int    // 0 for none
-	Cause string
+	ID        string // of the version
+	Count     int    // 0 for none
+	Cause     string
+	Output    string // the end of what the command printed, if that is reported
+	LateTries int    // since the rejection; see Fallback.First
 }
 
 // savedContent is the record of a Fallback.
@@ -37,6 +41,7 @@ type savedContent struct {
 	Fallback Fallback
 	File     *Content // nil if it did not exist
 	Layout   layout   // of a directory: the export's files, and any others that it has replaced
+	Copied   bool     // the host's content in it also has copies; see upgradeFallback
 }
 
 // statePaths returns the destination's state directory, and that of the other way to export a directory.
@@ -74,6 +79,7 @@ func (f File) LoadTrial() (t Trial) {
 		saved, err := f.loadFallback(s)
 		f.warn(err)
 		if saved != nil {
+			f.warn(f.upgradeFallback(s, saved))
 			t.Fallback = &saved.Fallback
 		}
 		if _, err := s.load(failureFile, &t.Failure); err != nil {
@@ -133,7 +139,7 @@ func (f File) SaveFallback(next, accepted *Content, revision uint64) (fallback F
 		}
 		first := saved == nil
 		if first {
-			saved = &savedContent{Fallback: Fallback{Revision: revision}}
+			saved = &savedContent{Fallback: Fallback{Revision: revision}, Copied: true}
 		}
 		if f.Dir {
 			err = ignoreMissing(f.saveDirectory(&saved.Layout, first, next.Tree, accepted))
@@ -142,6 +148,10 @@ func (f File) SaveFallback(next, accepted *Content, revision uint64) (fallback F
 		}
 		if err != nil {
 			return err
+		}
+		if first {
+			exported := len(saved.Layout.Names) > 0 || saved.File != nil && len(s.ledger()) > 0
+			saved.Fallback.First = accepted == nil && !exported
 		}
 		saved.Fallback.Empty = saved.File == nil && saved.Layout.tree().Files() == 0
 		fallback = saved.Fallback
@@ -170,9 +180,14 @@ func (f File) saveDirectory(l *layout, first bool, next archive.Tree, accepted *
 	if l.Entries == nil {
 		l.Entries = map[string]entry{}
 	}
+	var spelled map[string]string // of the accepted names
 	err := f.withSurvey(func(s survey, written []string) error {
+		if accepted != nil {
+			spelled = s.spellings(accepted.Tree.Names())
+		}
+		wanted := slices.Sorted(maps.Values(s.spellings(next.Names())))
 		for _, name := range s.names() {
-			_, replaced := next[name]
+			replaced := has(wanted, name)
 			kind := kindOf(s.found[name])
 			ours := has(written, name) && kind != symlink
 			if kind == "" || ours && !first || !ours && !replaced {
@@ -193,13 +208,13 @@ func (f File) saveDirectory(l *layout, first bool, next archive.Tree, accepted *
 	})
 	if first && accepted != nil {
 		for name, good := range accepted.Tree { // order: into a map
-			e := entry{Entry: good}
+			name, e := cmp.Or(spelled[name], name), entry{Entry: good}
 			if old := l.Entries[name]; old.Kind == good.Kind {
 				e.Access = old.Access
 			}
-			l.Entries[name] = e
+			l.Entries[name], l.Names = e, append(l.Names, name)
 		}
-		l.Names = slices.Compact(slices.Sorted(slices.Values(append(l.Names, accepted.Tree.Names()...))))
+		l.Names = slices.Compact(slices.Sorted(slices.Values(l.Names)))
 	}
 	return err
 }
@@ -237,6 +252,7 @@ func (f File) RestoreFallback() (changed bool, err error) {
 func (f File) restore(s state, saved *savedContent) (changed bool, err error) {
 	switch {
 	case f.InPlace:
+		saved.Layout.Reverts = true
 		if changed, err = f.merge(saved.Layout); err != nil || len(saved.Layout.Entries) == len(saved.Layout.Names) {
 			return changed, err
 		}
@@ -244,12 +260,15 @@ func (f File) restore(s state, saved *savedContent) (changed bool, err error) {
 		maps.DeleteFunc(saved.Layout.Entries, func(name string, _ entry) bool { return !has(saved.Layout.Names, name) })
 		return changed, s.store(fallbackFile, saved)
 	case f.Dir:
-		return f.replaceTree(saved.Layout.tree())
+		return f.Replace(&Content{Tree: saved.Layout.tree()})
 	case saved.File != nil:
 		return f.Replace(saved.File)
 	}
 	path, info, err := f.target()
 	if err != nil || info == nil {
+		return false, err
+	}
+	if err := f.preserveFile(); err != nil {
 		return false, err
 	}
 	defer syncDirectory(filepath.Dir(path))
@@ -269,7 +288,7 @@ func (f File) EndTrial() error {
 			return err
 		}
 		if !f.Dir {
-			_ = os.Remove(s.Name()) // A file has no other state, except what a crash has left.
+			_ = os.Remove(s.Name()) // It stays if it has a ledger or copies.
 		}
 		return nil
 	}))
