@@ -34,6 +34,7 @@ type exportOptions struct {
 	dir                string // once checked, it is also in file
 	inPlace, reverting bool
 	reports, host      string
+	reportOutput       bool
 }
 
 func newExportCommand(k *kvCommand) *cobra.Command {
@@ -72,14 +73,20 @@ was not replaced meanwhile.
 With --revert a failed run puts back the last version that succeeded, or what was there at the start. The command is
 repeated until it succeeds, and then the new version gets a second try, because the service may only have been down.
 A second failure rejects that revision, also across restarts, until the key is written again (put without --if-changed).
-A newer revision is installed immediately. Set --exec-timeout, and do not use it with a lock for rolling restarts, which
-a failure would release to the next host.
+While the earlier version fails too, the new one gets a brief try every minute or two. A host without an earlier version
+keeps trying for ten minutes. A newer revision is installed immediately. Set --exec-timeout, and do not use --revert with
+a lock for rolling restarts, which a failure would release to the next host.
+
+With --in-place or --revert, an edit or deletion on the host stays until the key is written or the export restarts. Before
+the export replaces content that it did not write, it keeps a private copy and logs where. Any other export with --watch
+overwrites an edit within a minute, without a copy.
 
 With --report it records in another bucket what this host has applied, for kv rollout. That needs write access to the
 keys HOST.> there.`,
 		Example: `  cleat kv export CONFIG > config.yaml
   cleat kv export CONFIG nginx.conf --format raw --file nginx.conf --check 'nginx -t -c "$CLEAT_FILE"'
   cleat kv export CONFIG --prefix app --nested --file app.json --watch --exec 'systemctl reload app'
+  # In prometheus.yml, set rule_files: [/etc/prometheus/rules/*.yml]
   cleat kv export CONFIG rules --dir /etc/prometheus/rules --in-place --watch --report rollout --revert \
       --exec 'curl -fsS -X POST localhost:9090/-/reload' --exec-timeout 1m`,
 		Args:              cli.Args("<bucket> [key]"),
@@ -97,6 +104,7 @@ keys HOST.> there.`,
 	f.BoolVar(&o.inPlace, "in-place", false, "with --dir, replace the files one by one, and keep the directory and its other files")
 	f.BoolVar(&o.reverting, "revert", false, "with --exec, put the earlier version back if the command fails")
 	f.StringVar(&o.reports, "report", "", "record this host's progress in `BUCKET`, for kv rollout")
+	f.BoolVar(&o.reportOutput, "report-output", false, "with --report, include the last 1 KiB that a failed --check or --exec printed, which may quote secrets")
 	f.StringVar(&o.host, "host", "", "with --report, the unique `NAME` of this host (default: its host name)")
 	f.Var(exportFormat{&o.renderer.Format}, "format", "the format: "+strings.Join(exportFormats(), ", "))
 	register(cmd, "format", cobra.FixedCompletions(exportFormats(), cobra.ShellCompDirectiveNoFileComp))
@@ -136,6 +144,10 @@ func (o *exportOptions) prepareReport(cmd *cobra.Command, bucket string) error {
 	switch {
 	case !given("report") && given("host"):
 		return cli.Usagef("--host requires --report")
+	case o.reportOutput && !given("report"):
+		return cli.Usagef("--report-output requires --report")
+	case o.reportOutput && !given("check") && !given("exec"):
+		return cli.Usagef("--report-output requires --check or --exec")
 	case !given("report"):
 		return nil
 	case !kv.ValidBucket(o.reports):

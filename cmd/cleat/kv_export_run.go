@@ -53,7 +53,7 @@ func (e exportRun) newHost() *apply.Host {
 			Claim: &export.Claim{Key: e.bucket + " > " + e.renderer.Filter},
 			Warn:  func(err error) { note("warning: " + err.Error()) }},
 		Check: apply.Command{Line: e.check, Timeout: e.checkTimeout},
-		Exec:  e.exec.command(), Retry: true, Revert: e.reverting,
+		Exec:  e.exec.command(), Retry: true, Revert: e.reverting, ReportOutput: e.reportOutput,
 		Written: e.written, Notify: note,
 	}
 }

@@ -28,6 +28,19 @@ func (h *Host) env(file string, revision uint64) []string {
 	return env
 }
 
+func (h *Host) runCommand(ctx context.Context, c Command, stdout *os.File, env []string) error {
+	cmd := child.Shell(c.Line)
+	cmd.Stdout, cmd.Stderr, cmd.Env = stdout, os.Stderr, append(cmd.Environ(), env...)
+	run := cmd.Run
+	if c.Timeout > 0 {
+		run = func() error { return child.Run(ctx, cmd, c.Timeout) }
+	}
+	if h.ReportOutput {
+		return capture(cmd, stdout, os.Stderr, run)
+	}
+	return run()
+}
+
 func (h *Host) runCheck(ctx context.Context, candidate string, revision uint64) error {
 	candidate, err := filepath.Abs(candidate) // nginx, for one, resolves a relative path elsewhere.
 	if err != nil {
@@ -35,23 +48,13 @@ func (h *Host) runCheck(ctx context.Context, candidate string, revision uint64) 
 	}
 	ctx, stop := signal.NotifyContext(ctx, child.StopSignals...) // A signal must not leave the candidate behind.
 	defer stop()
-	cmd := child.Shell(h.Check.Line)
-	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stderr, os.Stderr, append(cmd.Environ(), h.env(candidate, revision)...)
-	return child.Run(ctx, cmd, h.Check.Timeout)
+	return h.runCommand(ctx, h.Check, os.Stderr, h.env(candidate, revision))
 }
 
 // runReload has no context, because a service must not be left halfway through a restart.
 func (h *Host) runReload(revision uint64) error {
-	cmd := child.Shell(h.Exec.Line)
-	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stdout, os.Stderr, append(cmd.Environ(), h.env(h.File.Path, revision)...)
 	done := make(chan error)
-	go func() {
-		if h.Exec.Timeout > 0 {
-			done <- child.Run(context.Background(), cmd, h.Exec.Timeout)
-		} else {
-			done <- cmd.Run()
-		}
-	}()
+	go func() { done <- h.runCommand(context.Background(), h.Exec, os.Stdout, h.env(h.File.Path, revision)) }()
 	for waited := warnEvery; ; waited += warnEvery {
 		select {
 		case err := <-done:

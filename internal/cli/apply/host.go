@@ -23,9 +23,10 @@ type Host struct {
 	Retry       bool // repeat a failed Exec
 	Revert      bool // it requires Exec and Retry
 
-	Reporter *fleet.Reporter       // may be nil
-	Written  func(*export.Content) // announces an install
-	Notify   func(text string)
+	Reporter     *fleet.Reporter       // may be nil
+	ReportOutput bool                  // report what a failed Check or Exec has printed, which may quote secrets
+	Written      func(*export.Content) // announces an install
+	Notify       func(text string)
 }
 
 // Delivery is a version of an export.
@@ -40,19 +41,32 @@ type Delivery struct {
 // Once installs one version.
 func (h *Host) Once(ctx context.Context, d Delivery) error {
 	h.File.Complete()
-	return newLoop(h, newMachine(policy{}, export.Trial{})).run(ctx, func(deliver func(Delivery) error) error {
+	l := newLoop(h, newMachine(policy{}, export.Trial{}))
+	err := l.run(ctx, func(deliver func(Delivery) error) error {
 		err := deliver(d)
 		if d.Err != nil || export.BlamesContent(err) {
 			return h.kept(err)
 		}
 		return err
 	})
+	if l.started && supersedes(identify(d), l.changed, h.File.LoadTrial()) {
+		l.do(ctx, forget{})
+	}
+	return err
+}
+
+// supersedes reports whether a single export has installed another version than that of a watch's trial. The next watch
+// must not go back to the fallback then.
+func supersedes(id string, changed bool, t export.Trial) bool {
+	if t.Failure.Count > 0 {
+		return id != t.Failure.ID
+	}
+	return changed && t.Fallback != nil
 }
 
 // Watch installs each version of a source until a stop signal arrives, and then lets a running command finish.
 func (h *Host) Watch(ctx context.Context, source *export.Source, debounce time.Duration) error {
-	h.File.Complete()
-	m := newMachine(h.policy(rewriteAdvice(h.Bucket, source.Renderer)), h.File.LoadTrial())
+	m := h.resume(rewriteAdvice(h.Bucket, source.Renderer))
 	return h.untilSignal(ctx, m, func(ctx context.Context, deliver func(Delivery) error) error {
 		ctx, fail := context.WithCancelCause(ctx)
 		defer fail(nil)
@@ -71,6 +85,17 @@ func (h *Host) Watch(ctx context.Context, source *export.Source, debounce time.D
 	})
 }
 
+// resume returns a machine that continues where an earlier watch has ended.
+func (h *Host) resume(rewrite string) *machine {
+	h.File.KeepCopies = h.Revert
+	h.File.Complete()
+	t := h.File.LoadTrial()
+	if !h.ReportOutput { // The flag may have been dropped because the output has a secret.
+		t.Failure.Output = ""
+	}
+	return newMachine(h.policy(rewrite), t)
+}
+
 // OnChange runs the command after each burst of changes, until a stop signal arrives.
 func (h *Host) OnChange(ctx context.Context, f *kvclient.Follower) error {
 	return h.untilSignal(ctx, newMachine(h.policy(""), export.Trial{}), func(ctx context.Context, deliver func(Delivery) error) error {
@@ -82,7 +107,7 @@ func (h *Host) OnChange(ctx context.Context, f *kvclient.Follower) error {
 
 func (h *Host) policy(rewrite string) policy {
 	// Without these flags, the command may be one of 0.8, whose service is free to rewrite its own file.
-	inspects := h.Reporter != nil && (h.File.InPlace || h.Revert)
+	inspects := h.File.InPlace || h.Revert
 	return policy{reloads: h.Exec.Line != "", retries: h.Retry, reverts: h.Revert, inspects: inspects, rewrite: rewrite}
 }
 

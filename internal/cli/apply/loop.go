@@ -3,6 +3,7 @@ package apply
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -27,6 +28,7 @@ type loop struct {
 	request *request // the delivery that awaits its answer
 	started bool     // a version has been installed
 	stale   bool     // the last one was not
+	changed bool     // the last one has changed the destination
 	stuck   string   // the last failure of a restore that was logged
 }
 
@@ -39,6 +41,9 @@ type replacement struct {
 	changed bool
 	err     error
 }
+
+// errDeclined ends a replacement before its first change.
+var errDeclined = errors.New("the install was declined")
 
 // partialError is the failure of an install that has changed some files.
 type partialError struct{ cause error }
@@ -83,11 +88,11 @@ func (l *loop) run(ctx context.Context, follow func(deliver func(Delivery) error
 			l.m.checked()
 		case r := <-l.finished:
 			l.finish(ctx, r)
-		case failure := <-l.reloaded:
+		case err := <-l.reloaded:
 			if ctx.Err() != nil { // The signal may have ended the command before it has ended follow.
 				l.m.stop()
 			}
-			l.m.reloaded(textOf(failure))
+			l.m.reloaded(failure{textOf(err), outputOf(err)})
 		case <-l.timer:
 			l.m.elapsed()
 		case <-inspections.C:
@@ -107,7 +112,7 @@ func (l *loop) receive(ctx context.Context, d Delivery) {
 		return
 	}
 	o := offer{version: d.Version, content: d.Content, checkAs: d.Revision}
-	if l.Revert {
+	if l.m.inspects {
 		o.id = identify(d)
 	}
 	l.m.offered(o)
@@ -127,12 +132,19 @@ func (l *loop) do(ctx context.Context, a action) {
 	case install:
 		l.proceed <- l.save(a)
 		l.finish(ctx, <-l.finished)
+	case decline:
+		l.proceed <- errDeclined
+		<-l.finished
 	case reload:
 		go func() { l.reloaded <- l.runReload(a.revision) }()
 	case restore:
 		l.restore()
 	case inspect:
-		l.m.inspected(l.File.Fingerprint(a.content))
+		if a.reverted {
+			l.m.inspected(l.File.FallbackFingerprint(a.content))
+		} else {
+			l.m.inspected(l.File.Fingerprint(a.content))
+		}
 	case wait:
 		l.timer = time.After(a.Duration)
 	case remember:
@@ -193,12 +205,12 @@ func (l *loop) finish(ctx context.Context, r replacement) {
 	if r.err == nil && !r.changed && l.m.good.content != nil && l.m.preempted() { // No install has saved a fallback.
 		l.warn("a failure will not be reverted", l.save(install{l.m.latest, l.m.good}))
 	}
-	l.started, l.stale = l.started || r.err == nil, r.err != nil
+	l.started, l.stale, l.changed = l.started || r.err == nil, r.err != nil, r.changed
 	if l.request != nil {
 		r.err = cmp.Or(r.err, l.request.Flaw)
 	}
 	l.m.counted(l.File.OtherFiles())
-	l.m.finished(r.changed, r.err == nil, reasonFor(ctx, r.err))
+	l.m.finished(r.changed, r.err == nil, failure{reasonFor(ctx, r.err), outputOf(r.err)})
 	l.answer(r.err)
 }
 
@@ -230,6 +242,11 @@ func reasonFor(ctx context.Context, err error) string {
 		return ""
 	}
 	return export.Reason(err)
+}
+
+func outputOf(err error) string {
+	failed, _ := errors.AsType[commandError](err)
+	return failed.output
 }
 
 func textOf(err error) string {

@@ -1,5 +1,5 @@
 // Package apply takes each version of an export to its service: check, install, reload, revert and report. A machine
-// without I/O decides the steps, and a loop carries them out. See ADR 93.
+// without I/O decides the steps, and a loop carries them out. See ADRs 93 and 106.
 package apply
 
 import (
@@ -19,9 +19,16 @@ const pauseMin, pauseMax = time.Second, 30 * time.Second
 // rejectAfter is the number of failures that reject a version.
 const rejectAfter = 2
 
+// A host without an earlier version may only lack something that is still on its way, such as the files of another key.
+// It gives a rejected version these late tries.
+const lateTriesMax, lateTryPause = 10, time.Minute
+
+// failure is why a check or a run has failed. It is zero for a success.
+type failure struct{ cause, output string }
+
 // offer is a version that could be installed.
 type offer struct {
-	id      string // differs after each write of a key; needed only to revert
+	id      string // differs after each write of a key; needed only to inspect and to revert
 	version kvclient.Version
 	content *export.Content
 	checkAs uint64 // see Delivery.Revision
@@ -33,15 +40,21 @@ type action any
 type (
 	check    struct{ offer }            // compare and check; checked or finished follows, at any time
 	install  struct{ next, good offer } // go on after checked; saved and finished follow before any other event
+	decline  struct{}                   // give up after checked
 	reload   struct{ revision uint64 }  // run the command; reloaded follows, at any time
 	restore  struct{}                   // put the fallback back; restored follows before any other event
-	inspect  struct{ offer }            // take the fingerprint of its files; inspected follows before any other event
 	wait     struct{ time.Duration }    // replace the timer; elapsed follows, at any time
 	remember struct{ export.Failure }   // store the failure
 	forget   struct{}                   // delete the fallback and the failure
 	report   struct{ fleet.Outcome }    // publish it
 	say      struct{ text string }      // log it
 )
+
+// inspect is the action that takes a fingerprint. inspected follows before any other event.
+type inspect struct {
+	content  *export.Content
+	reverted bool // the destination has the fallback instead
+}
 
 // holding is what the destination has.
 type holding int
@@ -66,7 +79,7 @@ type policy struct {
 	reloads  bool   // there is a command; otherwise every install is accepted
 	retries  bool   // a failed run is repeated
 	reverts  bool   // it requires the other two
-	inspects bool   // an accepted version stops being applied when someone edits its files
+	inspects bool   // an edit of the files is reported, and stays until the next version
 	rewrite  string // tells the user how to write the keys again
 }
 
@@ -75,21 +88,27 @@ type policy struct {
 // Installs do not wait for the command, so that a slow one cannot hold back a correction. With reverts, a version goes:
 //
 //	first try --fails--> fallback, reloaded until that succeeds --> second try --fails--> fallback, for good
+//
+// While the fallback fails too, the first try is repeated. An edit on the host suspends all of this.
 type machine struct {
 	policy
 	queue    []action
 	stopping bool
 
-	latest   offer // zero if the latest version has no content
-	refusal  *fleet.Outcome
-	checkDue bool
-	checking bool
+	latest     offer  // zero if the latest version has no content
+	lastID     string // of the latest version that had content
+	refusal    *fleet.Outcome
+	checkDue   bool
+	checking   bool
+	installDue bool // the check has passed
 
 	files     holding
 	installed offer
 	service   service
+	ended     *failure // of a run whose result awaits an inspection
 	trial     trial
 	edits     edits
+	habit     habit
 
 	good       offer // the last accepted version
 	applied    *uint64
@@ -100,25 +119,18 @@ type machine struct {
 // service is the state of the command for what the destination has now.
 type service struct {
 	result   result
-	cause    string // of failed
+	failure  failure // of failed
 	due      bool
 	running  bool
 	outdated bool // the destination has changed during the run, so its result does not count
-	waiting  bool // for the timer, which also paces a failing restore
+	waiting  bool // for the timer, which also paces a failing restore and the late tries
 	pause    time.Duration
-}
-
-// edits is what inspections have found since the installed version was accepted.
-type edits struct {
-	baseline string // the first fingerprint; it is taken after the run, because the command may change the files
-	found    bool
-	due      bool
 }
 
 // trial is the state of a revert. Its export.Trial is also on the disk.
 type trial struct {
 	export.Trial
-	final      bool // the installed version is on its second try
+	final      bool // the installed version is on its second try, or a late one
 	restoreDue bool
 	stuck      string // why the last restore has failed
 	abandoned  bool   // the restore before a stop has been tried
@@ -136,7 +148,7 @@ func newMachine(p policy, t export.Trial) *machine {
 // offered takes a version, or the same one again. It must not be called while checking.
 func (m *machine) offered(o offer) {
 	known := m.latest.id == o.id
-	m.latest = o
+	m.latest, m.lastID, m.edits.due = o, o.id, true
 	m.checkDue = m.failures() == 0 || m.secondTryDue()
 	if m.checkDue {
 		return
@@ -156,12 +168,12 @@ func (m *machine) withheld(v kvclient.Version, reason string) {
 	if reason != "" {
 		m.latest, m.checkDue = offer{}, false
 	}
-	m.refuse(v, reason)
+	m.refuse(v, failure{cause: reason})
 }
 
-func (m *machine) refuse(v kvclient.Version, reason string) {
-	if reason != "" {
-		m.refusal = &fleet.Outcome{State: fleet.CheckFailed, Error: reason, Version: v}
+func (m *machine) refuse(v kvclient.Version, f failure) {
+	if f.cause != "" {
+		m.refusal = &fleet.Outcome{State: fleet.CheckFailed, Error: f.cause, Output: f.output, Version: v}
 	}
 	if m.files == unknown && m.trial.Fallback != nil { // No run will ever test these files.
 		m.trial.restoreDue = true
@@ -169,7 +181,7 @@ func (m *machine) refuse(v kvclient.Version, reason string) {
 }
 
 // checked means that the latest version differs from the destination, and has passed its check.
-func (m *machine) checked() { m.queue = append(m.queue, install{m.latest, m.good}) }
+func (m *machine) checked() { m.installDue, m.edits.due = true, true }
 
 // saved means that the disk has a fallback.
 func (m *machine) saved(f export.Fallback) { m.trial.Fallback = &f }
@@ -177,22 +189,23 @@ func (m *machine) saved(f export.Fallback) { m.trial.Fallback = &f }
 // counted takes the number of other files.
 func (m *machine) counted(n *int) { m.otherFiles = n }
 
-// finished ends a check or an install. Unless ok, reason is that of withheld, and changed means a partial install.
-func (m *machine) finished(changed, ok bool, reason string) {
+// finished ends a check or an install. Unless ok, the cause is like the reason of withheld, and changed means a partial
+// install.
+func (m *machine) finished(changed, ok bool, f failure) {
 	m.checking, m.checkDue = false, false
 	if !ok {
 		if changed {
 			m.replaced(unknown)
 		}
-		m.refuse(m.latest.version, reason)
+		m.refuse(m.latest.version, f)
 		return
 	}
 	// The first version always gets a run, because an earlier process may have ended before its own.
 	fresh := changed || m.files == unknown || m.edits.found || m.preempted()
-	m.edits = edits{}
 	other := m.files != version || m.installed.id != m.latest.id
 	if fresh || other {
-		m.trial.final, m.trial.restoreDue, m.trial.stuck = m.secondTryDue(), false, ""
+		m.trial.final = m.secondTryDue() || m.failures() == rejectAfter
+		m.trial.restoreDue, m.trial.stuck, m.edits = false, "", edits{}
 	}
 	if fresh {
 		m.replaced(version)
@@ -215,22 +228,6 @@ func (m *machine) preempted() bool {
 	return !m.latest.content.Equal(loaded)
 }
 
-// ticked asks for an inspection.
-func (m *machine) ticked() { m.edits.due = true }
-
-// inspected takes a fingerprint. An edit is reported but stays, because it may be an operator's emergency fix.
-func (m *machine) inspected(fingerprint string) {
-	e := &m.edits
-	e.baseline, e.due = cmp.Or(e.baseline, fingerprint), false
-	switch differs := fingerprint != e.baseline; {
-	case differs && !e.found:
-		e.found = true
-		m.say("warning: revision %d is no longer applied, because %s", m.installed.version.Revision, m.edit())
-	case !differs && e.found: // The service may still run the edit.
-		m.replaced(version)
-	}
-}
-
 // replaced notes a change of the destination.
 func (m *machine) replaced(files holding) {
 	m.files, m.edits = files, edits{}
@@ -240,9 +237,12 @@ func (m *machine) replaced(files holding) {
 	}
 }
 
-// reloaded takes the result of a run. cause is "" for a success.
-func (m *machine) reloaded(cause string) {
-	s := &m.service
+// reloaded takes the result of a run. An inspection comes first, because the result may be that of an edit.
+func (m *machine) reloaded(f failure) { m.ended, m.edits.due = &f, true }
+
+// conclude acts on the result of a run.
+func (m *machine) conclude(f failure) {
+	s, cause := &m.service, f.cause
 	outdated := s.outdated
 	s.running, s.outdated = false, false
 	switch {
@@ -253,30 +253,30 @@ func (m *machine) reloaded(cause string) {
 	case cause == "":
 		*s = service{result: accepted}
 		m.checkDue = m.checkDue || m.secondTryDue()
-	case m.reverts && m.files == version:
-		*s = service{result: failed, cause: cause}
+	case m.reverts && m.files == version && !m.edits.found:
+		*s = service{result: failed, failure: f}
 		m.fail()
 	case m.retries:
-		s.result, s.cause = failed, cause
+		s.result, s.failure = failed, f
 		m.say("the command failed, and runs again in %s: %s", m.backOff(), cause)
 	default:
-		s.result, s.cause = failed, cause
+		s.result, s.failure = failed, f
 		m.say("the command failed, and runs again after the next change: %s", cause)
 	}
 }
 
 // fail starts a revert. The failure is stored first, so that a restart does not install the version again.
 func (m *machine) fail() {
-	f := export.Failure{ID: m.installed.id, Count: 1, Cause: m.service.cause}
+	f := export.Failure{ID: m.installed.id, Count: 1, Cause: m.service.failure.cause, Output: m.service.failure.output}
 	if m.trial.final {
-		f.Count = rejectAfter
+		f.Count, f.LateTries = rejectAfter, m.trial.Failure.LateTries
 	}
 	m.record(f)
 	m.trial.restoreDue = true
 	if m.trial.final {
 		m.sayRejected(m.installed)
 	} else {
-		m.say("the command failed for revision %d, which is reverted, and tried again once the command succeeds: %s",
+		m.say("the command failed for revision %d, which is reverted, and tried again later: %s",
 			m.installed.version.Revision, f.Cause)
 	}
 }
@@ -314,10 +314,17 @@ func (m *machine) elapsed() {
 	if !s.waiting {
 		return
 	}
-	s.waiting, s.due = false, m.files != unknown
-	// A service may be unable to start without any files. The version then gets tries that cannot reject it.
-	if m.files == fallback && t.Fallback != nil && t.Fallback.Empty && s.pause == pauseMax && m.failures() == 1 {
+	s.waiting, s.due, m.edits.due = false, m.files != unknown && s.result != accepted, true
+	switch {
+	case m.files != fallback || t.Fallback == nil || s.pause < pauseMax || m.editStays():
+	case m.failures() == 1:
+		// The version may be the fix for a service that cannot start. Each revert resets the pause, so the tries are rare,
+		// and a service that was only stopped normally starts with the fallback.
 		m.checkDue = true
+	case m.hasLateTries():
+		m.checkDue = true
+		t.Failure.LateTries++
+		m.record(t.Failure) // Restarts must not add tries.
 	}
 }
 
@@ -339,7 +346,14 @@ func (m *machine) secondTryDue() bool {
 	return m.failures() == 1 && m.files == fallback && m.service.result == accepted
 }
 
-func (m *machine) succeeded() bool { return m.files == version && m.service.result == accepted }
+func (m *machine) hasLateTries() bool {
+	t := &m.trial
+	return m.failures() == rejectAfter && t.Fallback != nil && t.Fallback.First && t.Failure.LateTries < lateTriesMax
+}
+
+func (m *machine) succeeded() bool {
+	return m.files == version && m.service.result == accepted && !m.edits.found
+}
 
 // next returns the next action, or nil if the machine needs an event.
 func (m *machine) next() action {
@@ -348,15 +362,39 @@ func (m *machine) next() action {
 		m.queue = m.queue[1:]
 		return a
 	}
+	if a := m.inspection(); a != nil {
+		return a
+	}
+	if f := m.ended; f != nil {
+		m.ended = nil
+		m.conclude(*f)
+		return m.next()
+	}
+	if a := m.nextWrite(); a != nil {
+		return a
+	}
+	if o := m.outcome(); o != nil && !reflect.DeepEqual(o, m.reported) {
+		m.reported = o
+		return report{*o}
+	}
+	return m.nextStart()
+}
+
+// nextWrite returns the change of the disk that is due, or nil.
+func (m *machine) nextWrite() action {
 	s, t := &m.service, &m.trial
+	if m.editStays() {
+		return m.yieldToEdit()
+	}
+	if m.installDue {
+		m.installDue = false
+		return install{m.latest, m.good}
+	}
 	if m.succeeded() {
 		m.good, m.applied = m.installed, new(m.installed.version.Revision)
 		if t.Trial != (export.Trial{}) {
 			*t = trial{}
 			return forget{}
-		}
-		if m.inspects && (m.edits.due || m.edits.baseline == "") && !m.checking && !m.stopping {
-			return inspect{m.installed}
 		}
 	}
 	// A service that starts while no export runs must not meet an untested version.
@@ -367,21 +405,26 @@ func (m *machine) next() action {
 	if t.restoreDue && !m.checking && !s.waiting && !t.abandoned {
 		return restore{}
 	}
-	if o := m.outcome(); o != nil && !reflect.DeepEqual(o, m.reported) {
-		m.reported = o
-		return report{*o}
-	}
-	switch {
+	return nil
+}
+
+// nextStart returns the check, run or wait that is due, or nil.
+func (m *machine) nextStart() action {
+	switch s, t := &m.service, &m.trial; {
 	case m.stopping:
 	case m.checkDue && !m.checking:
 		m.checkDue, m.checking = false, true
 		return check{m.latest}
+	case m.checking && m.failures() > 0: // The install would outdate a run.
 	case s.due && !s.running && !t.restoreDue:
 		s.due, s.running = false, true
 		if m.files == fallback && t.Fallback != nil {
 			return reload{t.Fallback.Revision}
 		}
 		return reload{m.installed.version.Revision}
+	case m.hasLateTries() && s.result == accepted && !s.waiting && !m.edits.found:
+		s.waiting, s.pause = true, lateTryPause
+		return wait{s.pause}
 	}
 	return nil
 }
@@ -393,18 +436,21 @@ func (m *machine) outcome() *fleet.Outcome {
 	case m.refusal != nil: // The run for an earlier version must not hide it.
 		o = *m.refusal
 	case m.failures() > 0 && t.stuck != "":
-		o.State, o.Error = fleet.ReloadFailed, "the command failed: "+t.Failure.Cause+"; so did the revert: "+t.stuck
+		o.State, o.Output = fleet.ReloadFailed, t.Failure.Output
+		o.Error = "the command failed: " + t.Failure.Cause + "; so did the revert: " + t.stuck
 	case m.failures() == rejectAfter:
-		o.State, o.Error, o.Reverted = fleet.ReloadFailed, m.rejection(), m.files == fallback
+		o.State, o.Error, o.Output = fleet.ReloadFailed, m.rejection(), t.Failure.Output
+		o.Reverted = m.files == fallback && !m.edits.found
+	case m.editStays():
+		o.State, o.Error = fleet.CheckFailed, "its files have been changed on the host; "+m.rewrite
 	case m.failures() > 0:
-		o.State = fleet.Retrying
-		o.Error = "the command failed: " + t.Failure.Cause + "; the host tries again once the command succeeds with the earlier version"
-	case m.edits.found:
-		o.State, o.Version, o.Error = fleet.CheckFailed, m.installed.version, m.edit()
+		o.State, o.Output = fleet.Retrying, t.Failure.Output
+		o.Error = "the command failed: " + t.Failure.Cause + "; the host has reverted the change, and will try it again"
 	case m.succeeded():
 		o.State, o.Version = fleet.Applied, m.installed.version
 	case m.files == version && m.service.result == failed && !m.reverts:
-		o.State, o.Version, o.Error = fleet.ReloadFailed, m.installed.version, "the command failed: "+m.service.cause
+		o.State, o.Version = fleet.ReloadFailed, m.installed.version
+		o.Error, o.Output = "the command failed: "+m.service.failure.cause, m.service.failure.output
 	default:
 		return nil
 	}
@@ -413,10 +459,14 @@ func (m *machine) outcome() *fleet.Outcome {
 }
 
 func (m *machine) rejection() string {
-	return "the command failed twice: " + m.trial.Failure.Cause + "; " + m.rewrite
+	text := "the command failed twice: " + m.trial.Failure.Cause + "; "
+	if m.edits.found {
+		text += "the files have since been changed on the host; "
+	} else if m.hasLateTries() {
+		text += "the host has no earlier version, so it keeps trying for ten minutes; "
+	}
+	return text + m.rewrite
 }
-
-func (m *machine) edit() string { return "its files have been changed on the host; " + m.rewrite }
 
 func (m *machine) sayRejected(o offer) {
 	m.say("revision %d is rejected and reverted, because %s", o.version.Revision, m.rejection())

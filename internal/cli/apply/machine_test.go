@@ -69,7 +69,7 @@ func (w *world) write(content string) (changed bool) {
 func (w *world) offer(revision uint64, content string) {
 	w.contents[revision] = content
 	w.latest = offer{version: kvclient.Version{Revision: revision}, content: &export.Content{Data: []byte(content)}}
-	if w.policy.reverts {
+	if w.policy.inspects {
 		w.latest.id = fmt.Sprint(revision)
 	}
 	w.m.offered(w.latest)
@@ -79,11 +79,11 @@ func (w *world) endCheck(pass bool) {
 	o := w.checking
 	switch w.checking = nil; {
 	case string(o.content.Data) == w.disk:
-		w.m.finished(false, true, "")
+		w.m.finished(false, true, failure{})
 	case pass:
 		w.m.checked()
 	default:
-		w.m.finished(false, false, "the check failed")
+		w.m.finished(false, false, failure{cause: "the check failed", output: string(o.content.Data)})
 	}
 }
 
@@ -91,7 +91,7 @@ func (w *world) endRun(ok bool) {
 	w.require(w.running, "a run is in flight")
 	w.running = false
 	w.verified = w.verified || ok && !w.touched
-	w.m.reloaded(map[bool]string{false: "exit status 1"}[ok])
+	w.m.reloaded(map[bool]failure{false: {cause: "exit status 1", output: w.disk}}[ok])
 }
 
 // settle carries out actions until the machine needs an event.
@@ -147,14 +147,14 @@ func (w *world) do(a action) {
 }
 
 func (w *world) install(a install) {
-	w.require(w.trial.Failure.ID != a.next.id || w.trial.Failure.Count < rejectAfter, "a rejected version is not installed")
+	w.require(w.trial.Failure.ID != a.next.id || w.trial.Failure.Count < rejectAfter || w.saved == "", "a rejected version is not installed")
 	if w.policy.reverts {
 		if w.trial.Fallback == nil {
 			w.saved = w.disk
 			if a.good.content != nil {
 				w.saved = string(a.good.content.Data)
 			}
-			w.trial.Fallback = &export.Fallback{Empty: w.saved == ""}
+			w.trial.Fallback = &export.Fallback{First: w.saved == ""}
 		}
 		w.m.saved(*w.trial.Fallback)
 	}
@@ -164,7 +164,7 @@ func (w *world) install(a install) {
 	}
 	w.write(content)
 	w.log("install %s", content)
-	w.m.finished(true, ok, "cannot write")
+	w.m.finished(true, ok, failure{cause: "cannot write"})
 }
 
 func (w *world) report(o fleet.Outcome) {
@@ -179,6 +179,8 @@ func (w *world) report(o fleet.Outcome) {
 		w.require(w.disk == w.contents[o.Version.Revision], "an applied version is installed")
 		w.require(w.verified || !w.policy.reloads, "an applied version has stayed installed for a whole run")
 	}
+	w.require(o.Output == "" || o.Output == w.contents[o.Version.Revision], "the output is that of the reported version")
+	w.require(o.Output != "" || !strings.Contains(o.Error, "failed"), "a failed command has its output")
 	if o.Reverted && w.trial.Fallback != nil {
 		w.require(w.disk == w.saved, "a reverted version is gone")
 	}
@@ -227,6 +229,7 @@ var (
 	silent    = policy{}
 	once      = policy{reloads: true}
 	retrying  = policy{reloads: true, retries: true}
+	inPlace   = policy{reloads: true, retries: true, inspects: true}
 	reverting = policy{reloads: true, retries: true, reverts: true, inspects: true}
 )
 
@@ -258,6 +261,16 @@ func TestMachine(t *testing.T) {
 
 		{"also after a rejection", reverting, rejected + "ok edit | 3:edited ok", "run edited, APPLIED 3/3"},
 		{"an edit is reported", reverting, "1:a ok | look edit look look 2:a ok look", "CHECK FAILED 1/1, install a, run a, APPLIED 2/2"},
+		{"an edit outlasts the same revision", reverting, "1:a ok | edit 1:a look 1:a", "CHECK FAILED 1/1"},
+		{"and a key that was hidden", reverting, "1:a ok deleted | edit look 1:a", "CHECK FAILED 1/1"},
+		{"and a check that passes at last", reverting, "1:a ok slow 2:b deny | edit 2:b", "CHECK FAILED 2/1"},
+		{"but not a write, even if it was unnoticed", reverting, "1:a ok | edit 2:a ok", "install a, run a, APPLIED 2/2"},
+		{"nor a restart", reverting, "1:a ok edit look | restart 1:a", "install a, run a"},
+		{"a repair is not the version's success", inPlace, "1:a fail tick | edit ok 1:a", "CHECK FAILED 1/-"},
+		{"an edit in the first run may be the command's", inPlace, "1:a | edit look 1:a", "install a"},
+		{"an edit suspends the second try", reverting, failedOnce + "| edit ok 2:b 3:c", "CHECK FAILED 2/1, install c, run c"},
+		{"also during its check", reverting, failedOnce + "slow ok | edit pass 2:b", "CHECK FAILED 2/1"},
+		{"or its run", reverting, failedOnce + "ok | edit fail tick ok stop", "wait 1s, CHECK FAILED 2/1, run edited"},
 		{"an undone edit gets a run", reverting, "1:a ok edit look | undo look ok", "run a, APPLIED 1/1"},
 		{"also if a write is first", reverting, "1:a ok edit look | undo 2:a ok", "run a, APPLIED 2/2"},
 		{"an install is no edit", reverting, "1:a ok slow 2:b | look pass look ok look", "install b, run b, APPLIED 2/2"},
@@ -305,8 +318,21 @@ func TestMachine(t *testing.T) {
 	}
 }
 
-func TestServiceThatCannotStartWithoutFiles(t *testing.T) {
-	for disk, installs := range map[string]int{"": 4, "old": 1} {
+func TestCommandThatRewritesItsFilesGetsASecondTry(t *testing.T) {
+	w := newWorld(t, reverting, "old")
+	w.event("1:a")
+	w.write("rewritten")
+	w.running = false
+	w.m.reloaded(failure{"exit status 1", "a"})
+	w.settle()
+	w.write("rewritten")
+	w.event("ok")
+	w.require(w.disk == "a" && w.running, "the command's own change is no edit")
+}
+
+func TestServiceThatCannotStartWithTheFallback(t *testing.T) {
+	const installs = 4
+	for _, disk := range []string{"", "old"} {
 		w := newWorld(t, reverting, disk)
 		w.event("1:a")
 		for range 25 {
@@ -325,7 +351,7 @@ func TestServiceThatCannotStartWithoutFiles(t *testing.T) {
 func TestMachineUnderRandomEvents(t *testing.T) {
 	for seed := range uint64(effort.Pick(3000, 20_000)) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		w := newWorld(t, []policy{retrying, reverting, reverting}[seed%3], "old")
+		w := newWorld(t, []policy{retrying, inPlace, reverting, reverting}[seed%4], "old")
 		w.log("seed %d", seed)
 		revision, content := uint64(1), "a"
 		serves := func() bool { return !strings.HasPrefix(w.disk, "bad") }
