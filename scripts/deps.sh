@@ -85,8 +85,9 @@ find_python() {
 # python_environments creates bin/venv for all Python tests and tools. Cancellation works differently since Python 3.12, so
 # clients/python is also tested in bin/venv-other, with an interpreter from the other side of that change.
 python_environments() {
-  local pythons=(python3 python3.{15,14,13,12,11} bin/python/bin/python3 ~/.pyenv/versions/3.{15,14,13,12,11}.*/bin/python3)
-  local python other='v == 11' version=3.11
+  local pythons python other='v == 11' version=3.11
+  # As an argument of "local", bash 3.2 (macOS) would expand the braces over the whole assignment.
+  pythons=(python3 python3.{15,14,13,12,11} bin/python/bin/python3 ~/.pyenv/versions/3.{15,14,13,12,11}.*/bin/python3)
   find_python 'v >= 11' "${pythons[@]}" >/dev/null ||
     debian "Python 3.11 or later with venv" "the Python tests will be skipped" python3-venv
   python=$(find_python 'v >= 11' "${pythons[@]}") || return 0
@@ -129,6 +130,15 @@ command -v mkfs.btrfs >/dev/null || debian mkfs.btrfs "the chaos suite fullvolum
 command -v mkfs.xfs >/dev/null || debian mkfs.xfs "the chaos suite fullvolume will fail" xfsprogs
 [ -e /usr/include/nats/nats.h ] || debian "the NATS library for C" "its tests will be skipped" libnats-dev gcc libc6-dev
 command -v haproxy >/dev/null || debian HAProxy "the delivery tests will be skipped, and the suite failover will fail" haproxy
+if ! bin/haproxy3/bin/haproxy -v >/dev/null 2>&1; then
+  if [ "${CI:-}" = true ] && command -v apt-get >/dev/null; then
+    command -v patchelf >/dev/null || debian patchelf "HAProxy 3 cannot be unpacked" patchelf
+    apt-get update -qq
+    scripts/haproxy3.sh
+  else
+    echo "deps: HAProxy 3 is missing: its delivery tests will be skipped; on Debian: scripts/haproxy3.sh"
+  fi
+fi
 unpack prometheus usr/bin/prometheus usr/bin/promtool
 unpack nginx usr/sbin/nginx
 conda traefik traefik "its delivery tests will be skipped" traefik=3.7.1
