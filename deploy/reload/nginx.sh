@@ -25,18 +25,30 @@ await_idle_master() {
   done
 }
 
+find_master() { master=$(cat "$pid_file" 2>/dev/null) && title "${master:-0}" | grep -q '^nginx: master process'; }
+
 nginx -t -q "$@"
-master=$(cat "$pid_file")
-case $(title "${master:-0}") in
-"nginx: master process"*) ;;
-*) fail "nginx is not running: $pid_file names no master process" ;;
-esac
+
+# The files are valid. If nginx is down, give its supervisor time to start it with them.
+deadline=$(($(date +%s) + 10))
+until find_master; do
+  [ "$(date +%s)" -lt $deadline ] || fail "nginx is not running: $pid_file names no master process"
+  sleep 0.5
+done
+
+# The master's standard error is its error log. Only a regular file can be read without taking lines from its reader.
+log=/proc/$master/fd/2
+[ -f "$log" ] && [ -r "$log" ] || log=/dev/null
 
 await_idle_master # The workers of an earlier reload must not count as new.
 old=$(children)
+logged=$(stat -L -c %s "$log")
 kill -HUP "$master"
 await_idle_master
-children | grep -qvxF "$old" || fail "nginx has rejected the configuration; its error log has the reason"
+if ! children | grep -qvxF "$old"; then
+  tail -c "+$((logged + 1))" "$log" | grep -aF "[emerg] $master#" | tail -n 3 >&2
+  fail "nginx has rejected the configuration; its error log has the reason"
+fi
 
 # An old worker accepts connections until its title says that it is shutting down.
 for worker in $old; do

@@ -24,13 +24,22 @@ marker=cleat-marker-$(date +%s)-$$
 umask 022 # A file that Traefik cannot read fails the whole load.
 echo "http: {middlewares: {$marker: {compress: {}}}}" >"$dir/$marker.yml"
 
+# If Traefik is down, this also gives its supervisor time to start it with these files.
 while :; do
-  loaded=$(curl -fsS "$api/rawdata")
+  problem="Traefik has not loaded $dir; its log has the reason"
+  loaded=$(curl -fsS --max-time 5 "$api/rawdata" 2>&1) || problem="Traefik does not answer at $api: ${loaded##*curl: }" loaded=
   case $loaded in *"\"$marker@file\""*) break ;; esac
-  [ "$(date +%s)" -le "$deadline" ] || fail "Traefik has not loaded $dir; its log has the reason"
+  [ "$(date +%s)" -le "$deadline" ] || fail "$problem"
   sleep 0.2
 done
 
-# Traefik loads a file with a broken router, service or middleware, and disables that part.
-errors=$(printf %s "$loaded" | jq -r '.[] | to_entries[] | select(.key | endswith("@file")) | "\(.key): \(.value.error[]?)"')
+# messages CONDITION prints the errors of those routers, services and middlewares from files that meet a jq condition.
+messages() {
+  printf %s "$loaded" | jq -r '.[] | to_entries[] | select((.key | endswith("@file")) and (.value | '"$1"')) | "\(.key): \(.value.error[]?)"'
+}
+
+# Traefik loads a file with a broken part, and disables that part. A part with a warning is in service.
+warnings=$(messages '.status == "warning"')
+errors=$(messages '.status != "warning"')
+[ -z "$warnings" ] || echo "Traefik has loaded $dir with warnings: $warnings" >&2
 [ -z "$errors" ] || fail "Traefik has rejected a part of $dir: $errors"

@@ -25,6 +25,7 @@ mount --bind "$PROGRAM" usr/share/program
 for dir in etc run usr/share var/lib; do mount --rbind $dir /$dir; done
 cd /
 export HOME=/ XDG_CONFIG_HOME=/etc
+[ "$(command -v "${PROGRAM##*/}")" = "$PROGRAM" ] || PATH=${PROGRAM%/*}:$PATH
 `
 
 // serviceUser runs the services that need no privileges, so that they notice a file or directory they cannot read.

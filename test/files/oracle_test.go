@@ -29,6 +29,8 @@ type flaw struct {
 // service describes a real service. Only ask decides what it runs: our own files and reports are no evidence.
 type service struct {
 	name, heading string            // its program, and its section in reload.md
+	page          string            // another page to take the recipe from
+	prefix        string            // the directory below bin/ that has another version of the program
 	key           string            // in the bucket fleet
 	dir, file     string            // where the recipe exports to; file is "" for a directory
 	local         map[string]string // the machine's own files

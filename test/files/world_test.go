@@ -3,6 +3,7 @@
 package files
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,7 +109,7 @@ var (
 )
 
 func (w *world) newGroup(t *testing.T, s *service, size int) *group {
-	g := &group{host: host{t, t.TempDir()}, world: w, service: s, program: filepath.Join(w.source, "bin", s.name, "bin", s.name)}
+	g := &group{host: host{t, t.TempDir()}, world: w, service: s, program: filepath.Join(w.source, "bin", cmp.Or(s.prefix, s.name), "bin", s.name)}
 	if _, err := os.Stat(g.program); err != nil {
 		requirePrograms(t, s.name)
 		g.program, err = exec.LookPath(s.name)
@@ -116,12 +117,8 @@ func (w *world) newGroup(t *testing.T, s *service, size int) *group {
 	}
 	_, section, _ := strings.Cut(w.manual, "\n### "+s.heading+"\n")
 	recipe := exportCommand.FindString(section)
-	if s.name == "prometheus" { // The first examples that people copy must be this tested one.
-		for _, page := range []string{"README.md", "docs/files.md"} {
-			if !strings.Contains(words(host{t, w.source}.read(page)), words(recipe)) {
-				t.Errorf("%s lacks the recipe of reload.md:\n%s", page, recipe)
-			}
-		}
+	if s.page != "" {
+		recipe = exportCommand.FindString(host{t, w.source}.read(s.page))
 	}
 	for i := range size {
 		m := g.newMachine(fmt.Sprint(s.name, i+1), recipe)

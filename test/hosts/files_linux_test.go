@@ -48,4 +48,12 @@ func TestFileDelivery(t *testing.T) {
 	s.await(host, loaded+"41s")
 	s.run("ws", "cleat kv put fleet files.prometheus 'global: {scrape_interval: 42s}'; "+rollout)
 	s.await(host, loaded+"42s")
+
+	s.run(host, "systemctl kill --signal KILL prometheus")
+	s.await(host, "systemctl is-failed prometheus")
+	s.run("ws", "cleat kv put fleet files.prometheus 'global: {scrape_interval: 43s}'; "+rollout)
+	s.run(host, loaded+"43s")
+
+	s.run(host, "systemctl stop prometheus-config")
+	s.hasState(host, "prometheus-config", "inactive")
 }

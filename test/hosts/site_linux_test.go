@@ -23,7 +23,7 @@ var (
 	previous = flag.String("previous", "", "the binary of version 0.6")
 	latest   = flag.String("latest", "", "the binary of version 0.8")
 	packages = flag.String("packages", "", "the absolute path of a directory that keeps the packages between runs; empty it when a binary changes")
-	base     = flag.String("base", "../../bin/hosts/base", "the hosts' root file system, which is created if it is missing")
+	base     = flag.String("base", "../../bin/hosts/base-2", "the hosts' root file system, which is created if it is missing; a changed image needs a new name")
 )
 
 func TestMain(m *testing.M) {
@@ -53,6 +53,12 @@ type site struct {
 }
 
 func newSite(t *testing.T) *site {
+	s := newSiteWithoutPackage(t)
+	s.pack(current(t), currentVersion)
+	return s
+}
+
+func newSiteWithoutPackage(t *testing.T) *site {
 	effort.Long(t)
 	s := &site{T: t, dir: t.TempDir(), name: fmt.Sprint("cleat-hosts-", os.Getpid()), servers: []string{"n1", "n2", "n3"}, version: currentVersion}
 	root, err := filepath.Abs(*base)
@@ -72,7 +78,6 @@ func newSite(t *testing.T) *site {
 		}
 		s.control("down")
 	})
-	s.pack(current(t), currentVersion)
 	return s
 }
 
