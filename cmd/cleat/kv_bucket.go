@@ -294,6 +294,12 @@ It warns if the change discards data, as a shorter TTL, history or retention win
 			var info *jetstream.StreamInfo
 			var cfg jetstream.StreamConfig
 			var preview *editRecord
+			var origin api.OriginRules
+			if b.noMirror {
+				if origin, err = r.OriginRules(ctx, args[0]); err != nil {
+					return kvclient.Explain(err, args[0], "")
+				}
+			}
 			err = r.API().EditBucket(ctx, args[0], func(current *jetstream.StreamInfo) (_ jetstream.StreamConfig, err error) {
 				info = current
 				old := natskv.ConfigOf(&info.Config)
@@ -301,6 +307,7 @@ It warns if the change discards data, as a shorter TTL, history or retention win
 					return cfg, err
 				}
 				cfg = b.edited(args[0], &info.Config)
+				b.inheritKeyTTLs(&cfg, origin)
 				if !removesSetting(&info.Config, &cfg) {
 					// Without the server's metadata, the update inherits a setting that was added since it read the bucket.
 					cfg.Metadata = api.WithoutServerMetadata(cfg.Metadata)
@@ -321,6 +328,7 @@ It warns if the change discards data, as a shorter TTL, history or retention win
 			}
 			r.warnOfMarkerTTL(b, &cfg)
 			if b.noMirror {
+				noteOriginTTLs(args[0], &cfg, origin)
 				if err := r.finishPromotion(ctx, args[0], info); err != nil {
 					return err
 				}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -212,6 +213,10 @@ func warnOfMissedChanges(ctx context.Context, c kvclient.Client, bucket string) 
 		if origin != nil && origin.Missed != nil {
 			note(fmt.Sprintf("warning: bucket %s has missed changes of %s, so it may hold values that were deleted or purged there; see: %s",
 				bucket, kv.Label(origin.Name), c.Target.Command("cluster", "check")))
+		}
+		if origin != nil && origin.Skipped != nil {
+			note(fmt.Sprintf("warning: bucket %s, a copy of %s, %s", bucket, kv.Label(origin.Name),
+				clusterview.SkippedAdvice(kv.StreamName(bucket), origin.Skipped)))
 		}
 	}
 }

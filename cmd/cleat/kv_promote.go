@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -17,9 +18,7 @@ func (r *clientRun) finishPromotion(ctx context.Context, bucket string, before *
 	if origin := before.Config.Mirror; origin != nil {
 		note(fmt.Sprintf("warning: if %s replaces %s, the origin must stay stopped; otherwise both accept writes and grant the same locks",
 			bucket, kv.Label(origin.Name)))
-		if s, err := r.JS.Stream(ctx, kv.StreamName(bucket)); err == nil && s.CachedInfo().State.LastSeq < before.State.LastSeq+api.RevisionJump {
-			note("warning: the servers did not advance the revision, because they are not all upgraded; the origin's fencing tokens may be issued again")
-		}
+		r.warnOfOldServers(ctx, bucket, before)
 	}
 	moved, err := r.AdoptMirroredKeys(ctx, bucket)
 	if err != nil {
@@ -30,4 +29,41 @@ func (r *clientRun) finishPromotion(ctx context.Context, bucket string, before *
 		note(fmt.Sprintf("moved %s from the origin's name to %s, with new revisions and without history", cli.Plural(moved, "key"), bucket))
 	}
 	return nil
+}
+
+// warnOfOldServers names what a promotion has not done, because the servers do not support it.
+func (r *clientRun) warnOfOldServers(ctx context.Context, bucket string, before *jetstream.StreamInfo) {
+	after, err := r.CopyInfo(ctx, bucket)
+	if err != nil {
+		return // Moving the keys reports it.
+	}
+	if after.State.LastSeq < before.State.LastSeq+api.RevisionJump {
+		note("warning: the servers did not advance the revision, because they are not all upgraded; the origin's fencing tokens may be issued again")
+	}
+	if after.KeyEndFrom == 0 && before.State.Msgs > 0 {
+		note("warning: keys that had a TTL in the origin may expire late or never, because keeping their deadlines needs cleat's cluster format 16")
+	}
+}
+
+// inheritKeyTTLs gives a promoted mirror its origin's settings for per-key TTLs, unless flags name them. A mirror cannot
+// have them, and without them the next write would make a session permanent.
+func (b *bucketFlags) inheritKeyTTLs(cfg *jetstream.StreamConfig, origin api.OriginRules) {
+	if !origin.KeyTTLs {
+		return
+	}
+	cfg.AllowMsgTTL = true
+	if !cli.Changed(b.set, "marker-ttl") {
+		cfg.SubjectDeleteMarkerTTL = cmp.Or(origin.MarkerTTL, cfg.SubjectDeleteMarkerTTL)
+	}
+	if origin.KeepTTL && !cli.Changed(b.set, "keep-ttl") {
+		cfg.Metadata[api.MetadataKeepTTL] = "true"
+	}
+}
+
+// noteOriginTTLs warns if a promoted mirror keeps keys for longer than its origin did.
+func noteOriginTTLs(bucket string, cfg *jetstream.StreamConfig, origin api.OriginRules) {
+	if origin.MaxAge > 0 && (cfg.MaxAge == 0 || cfg.MaxAge > origin.MaxAge) {
+		note(fmt.Sprintf("warning: keys expired after %v in the origin, but do not in %s; to change that: %s", origin.MaxAge, bucket,
+			cli.Words("cleat", "kv", "edit", bucket, "--ttl", origin.MaxAge.String())))
+	}
 }

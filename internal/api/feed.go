@@ -46,7 +46,8 @@ type FeedEvent struct {
 	Current  bool       `json:"current,omitempty"`      // everything up to Revision has been sent
 	Start    *FeedStart `json:"start,omitempty"`        // in the first delivery, which confirms the feed
 
-	Keys []KeyRemoval `json:"keys,omitempty"`
+	Keys  []KeyRemoval `json:"keys,omitempty"`
+	Rules *OriginRules `json:"rules,omitempty"` // at the start and after a change; see MetadataDeadlines
 
 	// Incomplete means that changes or removals may be missing, so the reader must reload or compare. Gap says more if
 	// the missing changes have left the windows.

@@ -150,6 +150,8 @@ type Lineage struct {
 	History  *History                  `json:"history,omitempty"`
 	Revision uint64                    `json:"revision"`          // the last one of History in the backup
 	Sources  map[string]SourcePosition `json:"sources,omitempty"` // by StreamSource.Key
+
+	KeyEndFrom uint64 `json:"key_end_from,omitempty"` // see StreamInfo
 }
 
 // OriginUnknown is the SourcePosition.Origin of a position that was derived from the copied messages.
@@ -167,6 +169,8 @@ type OriginState struct {
 
 	Feed   bool `json:"feed,omitempty"`   // the replica serves the feed; see FeedMode
 	Sparse bool `json:"sparse,omitempty"` // some revisions are no longer stored
+
+	Rules *OriginRules `json:"rules,omitempty"` // nil from servers that ignore MetadataDeadlines
 }
 
 // MirrorDiverged is part of the error of a mirror that has stopped, because it holds writes that its origin has lost.

@@ -132,6 +132,14 @@ type StreamInfo struct {
 	KeyCounts *KeyCounts  `json:"key_counts,omitempty"` // only on request, and once they are known
 
 	History *History `json:"cleat_history,omitempty"` // nil from other servers; see History.OrFirst
+
+	// KeyEndFrom is the first revision of a bucket whose expiry ends its key, if it is the key's newest. After an earlier
+	// one expires without a marker, the previous revision is the key's value again. It is 0 if that holds for all.
+	KeyEndFrom uint64 `json:"cleat_key_end_from,omitempty"`
+
+	// Allowance is the part of State.Bytes that does not count against max_bytes. It is nil unless the bucket has that
+	// limit, and is or was a copy.
+	Allowance *int64 `json:"cleat_allowance,omitempty"`
 }
 
 // StreamSourceInfo is the progress of a mirror or source. Active is -1 before the first contact.
@@ -146,6 +154,8 @@ type StreamSourceInfo struct {
 
 	Position *SourcePosition `json:"cleat_position,omitempty"` // of a source, as of the stream's State
 	Missed   *Missed         `json:"cleat_missed,omitempty"`   // see Missed.Unresolved
+	Skipped  *Skipped        `json:"cleat_skipped,omitempty"`
+	Rules    *OriginRules    `json:"cleat_rules,omitempty"` // of a mirror's origin, as last reported
 }
 
 // StreamAlternate names a mirror that can serve direct gets.

@@ -42,16 +42,16 @@ func (s *Stream) branchWith(a *meta.Stream, m *stream.Stream, member uint64) *st
 	return nil
 }
 
-// adoptLeases continues to recreate the leases of a promoted mirror, if this server leads it. It does not block.
-func (s *Stream) adoptLeases() {
+// continuePasses proposes the steps of stream.Stream.NextPassStep, if this server leads the stream. It does not block.
+func (s *Stream) continuePasses() {
 	m := s.Machine()
-	if m == nil || !m.AdoptsLeases() || !s.leads() || s.c.Ctx.Err() != nil || !s.adopting.CompareAndSwap(false, true) {
+	if m == nil || m.NextPassStep() == nil || !s.leads() || s.c.Ctx.Err() != nil || !s.adopting.CompareAndSwap(false, true) {
 		return
 	}
 	s.c.Go(func() {
 		defer s.adopting.Store(false)
-		for m.AdoptsLeases() && s.leads() {
-			if _, err := s.commit(stream.EncodeAdoptLeases()); err != nil {
+		for step := m.NextPassStep(); step != nil && s.leads(); step = m.NextPassStep() {
+			if _, err := s.commit(step); err != nil {
 				return // The maintenance loop tries again.
 			}
 		}

@@ -62,7 +62,7 @@ func (s *Stream) closeEngine(l *local) error {
 // configure proposes the configuration that the meta group has decided, if the stream has an older
 // one and leads here. It is called whenever one of the two may have become true.
 func (s *Stream) configure() {
-	s.adoptLeases()
+	s.continuePasses()
 	a, m, r := s.assign.Load(), s.Machine(), s.rep.Load()
 	if s.gone.Load() || m == nil || r == nil || !r.Status().Leading {
 		return
@@ -74,6 +74,9 @@ func (s *Stream) configure() {
 		}
 		if m.NeedsWindowStep() && s.c.Understands(meta.FormatShortSteps) { // Likewise.
 			_ = r.Propose(stream.EncodeWindowStep(stream.StepSizesOf(&a.Config).Window), WaiterFunc(func(any, error) {}))
+		}
+		if m.NeedsKeyEnd() && s.c.Understands(meta.FormatKeyEnd) { // Likewise.
+			_ = r.Propose(stream.EncodeKeyEnd(0), WaiterFunc(func(any, error) {}))
 		}
 		return
 	}
@@ -91,6 +94,7 @@ func (s *Stream) configure() {
 	if s.c.Understands(meta.FormatShortSteps) {
 		next.Stepwise, next.WindowStep = true, stream.StepSizesOf(&a.Config).Window
 	}
+	next.Exact = s.c.Understands(meta.FormatKeyEnd)
 	next.Leases = s.c.Understands(meta.FormatLeases)
 	next.Writers = a.Config.MayHoldWriters() && s.c.Understands(meta.FormatAudit)
 	next.Retains = next.Config.Retain() > 0 && s.c.Understands(meta.FormatRetain)

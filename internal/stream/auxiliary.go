@@ -30,7 +30,8 @@ const (
 // schedules, consumers and source positions. The exported methods in this file are safe for concurrent use.
 func (s *Stream) AuxiliaryBytes() int64 {
 	return s.dedup.bytes.Load() + int64(s.leases.Len())*leaseOverhead + s.schedules.bytes.Load() +
-		s.sizes.consumers.Load() + s.sizes.positions.Load() + s.locks.bytes.Load() + s.locks.final.size()*finalIDOverhead
+		s.sizes.consumers.Load() + s.sizes.positions.Load() + s.locks.bytes.Load() + s.locks.final.size()*finalIDOverhead +
+		s.skipped.size()*positionOverhead
 }
 
 // AuxiliaryGrowth estimates how much a command adds to AuxiliaryBytes. A record that already exists adds nothing, so an

@@ -65,6 +65,13 @@ type Configure struct {
 	// state machine sets it in the stored configuration; a command never has it.
 	AgedOut int64 `json:"aged_out,omitempty"`
 
+	// Exact is set for a bucket from meta.FormatKeyEnd on, and then stays set. Its keys end with their newest revision, and
+	// as a copy it follows its origin's size verdicts.
+	Exact bool `json:"exact,omitempty"`
+
+	// Lifetimes is set only by the state machine, like AgedOut.
+	Lifetimes Lifetimes `json:"lifetimes,omitzero"`
+
 	// Jump is added to the revision when a mirror is promoted to an ordinary bucket. It needs meta.FormatRestore.
 	Jump uint64 `json:"jump,omitempty"`
 

@@ -104,7 +104,11 @@ func (a *apply) copied(c *copiedParts, r *Result) error {
 	p.header = a.set.ofSource(p.header, c.source)
 	a.prepare(p)
 	a.adopt(p)
+	if a.set.Exact && bytes.EqualFold(p.parsed.TTL, []byte("never")) { // The origin's bucket TTL does not end it either.
+		p.ttl.never = true
+	}
 	if a.isTooLarge(p) {
+		a.noteSkipped(c.source, c.seq, p)
 		a.advance(c)
 		return nil
 	}
@@ -119,10 +123,11 @@ func (a *apply) copied(c *copiedParts, r *Result) error {
 			return err // A refusal holds as long as the source is none of counters.
 		}
 	}
-	if err := a.checkRoom(p, r); err != nil || r.Err != nil {
+	if err := a.checkCopyRoom(c.source, c.seq, p, r); err != nil || r.Err != nil {
 		return err // A refusal holds until there is room.
 	}
 	a.advance(c)
+	a.clearSkipped(c.source, p.name, SeqMax)
 	return a.store(p, r)
 }
 
@@ -151,6 +156,9 @@ func (a *apply) adopt(p *publish) {
 
 // isTooLarge reports whether the stream will never have room for a message.
 func (a *apply) isTooLarge(p *publish) bool {
+	if a.set.Exact {
+		return a.allowance.exceedsLimits(&a.set.Config, p.message())
+	}
 	c := &a.set.Config
 	size := a.set.valueBytes(p)
 	return c.MaxMsgSize >= 0 && size > int(c.MaxMsgSize) || len(p.header) > headerBytesMax ||

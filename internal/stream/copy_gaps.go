@@ -54,6 +54,9 @@ func (s *Stream) mirrorGaps(r storage.Reader, a *changelog.Archive, origins []st
 		if f.Missed != nil {
 			gaps = append(gaps, CopyGap{f.Missed.Seqs, f.Missed.Time.UnixNano(), true})
 		}
+		if o, _ := originOf(r, key); o.Omitted != nil {
+			gaps = append(gaps, *o.Omitted)
+		}
 	}
 	if recorded || !a.Recording {
 		return gaps

@@ -119,6 +119,8 @@ func (a *apply) setExpiry(msg *storage.Message, ttl messageTTL) {
 	switch {
 	case ttl.never:
 		msg.Expires = storage.NeverExpires
+	case ttl.at > 0:
+		msg.Expires = ttl.at
 	case ttl.after > 0:
 		c := &a.set.Config
 		if marker := c.SubjectDeleteMarkerTTL; ttl.after < marker && c.MaxMsgsPerSubject != 1 {
@@ -127,6 +129,10 @@ func (a *apply) setExpiry(msg *storage.Message, ttl messageTTL) {
 			msg.Header = header.Replace(msg.Header, header.TTL, fmt.Sprint(int64(marker/time.Second)))
 		}
 		msg.Expires = msg.Time + int64(ttl.after)
+	}
+	if l := a.set.Lifetimes; msg.Expires != 0 && !a.set.Config.AllowMsgTTL && a.set.Exact && !l.Deadlines {
+		l.Deadlines = true
+		a.saveLifetimes(l)
 	}
 }
 
@@ -144,16 +150,18 @@ func (a *apply) expire(limit uint64, r *Result) error {
 		if !ok {
 			break
 		}
+		reported := len(a.reported)
 		if err := a.expireOne(seq, r); err != nil {
 			return err
 		}
+		r.Purged += uint64(max(0, len(a.reported)-reported-1)) // A key's older revisions count toward the bound too.
 	}
 	if a.s.trimming != nil && r.Purged < limit {
 		if err := a.trimStep(a.s.trimming, limit-r.Purged); err != nil {
 			return err
 		}
 	}
-	if r.Purged == limit || a.s.trimming != nil {
+	if r.Purged >= limit || a.s.trimming != nil {
 		r.Purged = limit
 		a.s.backlogAt.Store(a.stamp)
 	}
@@ -274,6 +282,16 @@ func (a *apply) expireOne(seq uint64, r *Result) error {
 			}
 			marked = s.Last == seq && needsMarker(m.Header)
 		}
+	}
+	if !marked && a.set.Lifetimes.KeyEndFrom != 0 && a.set.Config.MaxMsgsPerSubject != 1 {
+		if key, _ := a.tx.Subject(subj); key.Last == seq {
+			if deadline := a.keyDeadline(key); deadline != 0 {
+				return a.endKey(subj, deadline)
+			}
+		}
+	}
+	if a.set.Lifetimes.Deadlines && !a.set.Config.AllowMsgTTL { // A 0.9 backup follower does not expect this expiry.
+		a.reportRemoved(seq)
 	}
 	if err := a.remove(seq, subj); err != nil {
 		return err

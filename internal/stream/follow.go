@@ -89,7 +89,7 @@ func (s *Stream) Lineage(r storage.Reader) (*api.Lineage, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, set := &api.Lineage{Revision: r.State().LastSeq}, s.settings.Load()
+	l, set := &api.Lineage{Revision: r.State().LastSeq, KeyEndFrom: s.KeyEndFrom()}, s.settings.Load()
 	if set == nil {
 		return l, nil
 	}
@@ -125,6 +125,7 @@ func (s *Stream) OriginState() *api.OriginState {
 		return nil
 	}
 	state := &api.OriginState{History: s.History(), Created: s.Created(), LastSeq: s.engine.State().LastSeq, Copy: cfg.Mirror != nil || cfg.Restoring()}
+	state.Rules = new(s.Rules())
 	state.Feed, state.Sparse = s.HasFeed(), s.engine.State().Msgs < state.LastSeq
 	if v := s.vanished.Load(); v != nil && !s.settings.Load().ages(s.engine) { // Readers may omit expired keys that are not removed yet.
 		state.KeptFrom = v.Highest(nil) + 1

@@ -6,12 +6,19 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/storage"
 )
 
 // messageTTL is the value of a Nats-TTL header.
 type messageTTL struct {
 	never bool
 	after time.Duration // whole seconds, at least one
+	at    int64         // a deadline that another stream has decided, in place of after
+}
+
+// exactTTL returns the TTL that gives a message this storage.Message.Expires.
+func exactTTL(expires int64) messageTTL {
+	return messageTTL{never: expires == storage.NeverExpires, at: max(expires, 0)}
 }
 
 // parseTTL reads whole seconds, a duration of at least one second, or "never".

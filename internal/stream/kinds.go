@@ -88,7 +88,7 @@ const (
 	KindRetire Kind = 64 // stop or resume the writes to a stream that was never written to: | token uvarint | stop 1 |
 	KindFollow Kind = 65 // record which history a mirror or source copies: | JSON of Follow |
 
-	// KindAdoptLeases takes the next step in recreating the leases of a promoted mirror.
+	// KindAdoptLeases takes the next step in recreating the leases and deadlines of a promoted mirror.
 	KindAdoptLeases Kind = 66
 
 	// KindAuditedPurge is the stream purge of one key of an audited bucket, which any writer of the key may request. If it
@@ -122,6 +122,13 @@ const (
 	//
 	//	| amount 8, big endian | zeros 12 |
 	KindIncrement Kind = 90
+
+	// KindKeyEnd sets Configure.Exact, for a bucket that was last configured before meta.FormatKeyEnd; see EncodeKeyEnd.
+	KindKeyEnd Kind = 91
+
+	KindOrigin         Kind = 92 // record the terms of a mirror or source: | JSON of originCommand |
+	KindMirroredTimed  Kind = 93 // KindMirrored with the origin's deadline: | deadline varint | as KindMirrored |
+	KindCountAllowance Kind = 94 // take the next step in counting the allowance of a copy
 )
 
 // kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
@@ -247,6 +254,12 @@ func init() {
 
 		KindIncrement: {name: "Increment", format: 15, messages: oneMessage, scope: itsKey,
 			apply: decoded(decodePublish, (*apply).increment)},
+
+		KindKeyEnd: {name: "KeyEnd", format: 16, stores: never, apply: (*apply).applyKeyEnd},
+		KindOrigin: {name: "Origin", format: 16, work: cheap, stores: never, auxiliary: followGrowth, apply: (*apply).applyOrigin},
+		KindMirroredTimed: {name: "MirroredTimed", format: 16, imported: timedMessage, auxiliary: mirrorGrowth,
+			apply: decoded(decodeMirroredTimed, (*apply).mirrored)},
+		KindCountAllowance: {name: "CountAllowance", format: 16, stores: never, apply: (*apply).applyCountAllowance},
 	}
 }
 

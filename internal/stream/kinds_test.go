@@ -74,6 +74,10 @@ func exampleCommands() [][]byte {
 		(&Release{Subject: key, ID: "i", Writer: "w", Abandon: lease, Scope: "s", Token: 2, Final: true}).Encode(true),
 		EncodeLockSweep(),
 		EncodeIncrement(key, nil, -2),
+		EncodeKeyEnd(5),
+		EncodeOrigin("s", Origin{Rules: api.OriginRules{KeyEndFrom: 1, KeyTTLs: true, KeepTTL: true, MarkerTTL: 2, MaxAge: 3, History: 4}, CatchUp: 5}),
+		AppendMirrored(nil, &Mirrored{Origin: 1, Prev: 2, Seq: 3, Time: 4, Subject: key, Data: value, Timed: true, Expires: 5}),
+		{byte(KindCountAllowance)},
 	}
 }
 

@@ -45,6 +45,7 @@ type Stream struct {
 	lineage   atomic.Pointer[lineage]
 	window    atomic.Pointer[changelog.Window]   // nil: there is no retention window
 	vanished  atomic.Pointer[changelog.Vanished] // nil: not tracked
+	allowance atomic.Pointer[allowance]          // nil: every byte counts against max_bytes
 	backlogAt atomic.Int64                       // the time of the last expiry command that left work; see ExpiryBacklog
 	consumers consumer.Registry
 	schedules schedules
@@ -54,6 +55,7 @@ type Stream struct {
 	sizes     recordSizes
 	markers   markerIndex
 	idleLocks idleLocks
+	skipped   timedRecords // see auxSkipped
 
 	// The rest belongs to the owner alone.
 	applying apply // reused, so that a log entry allocates none
@@ -119,6 +121,9 @@ func (s *Stream) load() (err error) {
 		return err
 	}
 	if err := s.locks.load(s.engine, &s.leases); err != nil {
+		return err
+	}
+	if err := errors.Join(s.loadAllowance(), s.skipped.load(s.engine, auxSkipped)); err != nil {
 		return err
 	}
 	if planted.DedupForgotten.On() {
@@ -216,6 +221,9 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	defer func() { *a = apply{} }()
 	*a = apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load(), lineage: s.lineage.Load(), term: at.Term}
 	a.vanished = s.vanished.Load()
+	if w := s.allowance.Load(); w != nil {
+		a.allowance = new(*w)
+	}
 	if stamp < s.backlogAt.Load() { // After a clock correction, reads would otherwise skip new keys as expired.
 		s.backlogAt.Store(stamp)
 	}
@@ -242,6 +250,8 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	}
 	a.prune()
 	a.saveVanished()
+	a.flushReported()
+	allowanceChanged := a.saveAllowance()
 	window, err := a.retainer.finish()
 	if err != nil {
 		return nil, err
@@ -274,6 +284,9 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	}
 	if a.set != s.settings.Load() {
 		s.settings.Store(a.set)
+	}
+	if allowanceChanged {
+		s.allowance.Store(a.allowance)
 	}
 	for _, r := range a.removals {
 		s.removals.Append(r)
@@ -353,7 +366,12 @@ type apply struct {
 	purges  []string   // the filters of the purges
 	purger  *string    // the writer of the KindRecordedPurge in progress, or nil
 
-	removals []api.Removal // see logRemovals
+	removals      []api.Removal // see logRemovals
+	reported      []uint64      // see reportRemoved
+	reportedAfter uint64
+
+	allowance  *allowance // current within the change
+	keyEndedAt int64      // the deadline of the key that endKey is removing, or 0
 
 	freeze bool // hold on to the state behind the change
 }
@@ -447,6 +465,7 @@ func (a *apply) configure(c *Configure, r *Result) error {
 	if set.AgedOut, err = a.agedOut(c); err != nil {
 		return err
 	}
+	a.carryLifetimes(set)
 	a.recordEdit(c)
 	if err := a.jump(c); err != nil {
 		return err
@@ -468,6 +487,9 @@ func (a *apply) configure(c *Configure, r *Result) error {
 	}
 	if c.Stepwise || a.vanished != nil {
 		a.trackVanished()
+	}
+	if err := a.configureAllowance(); err != nil {
+		return err
 	}
 	return a.trim(old)
 }

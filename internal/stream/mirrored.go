@@ -19,6 +19,10 @@ type Mirrored struct {
 	Subject string
 	Header  []byte
 	Data    []byte
+
+	// Timed means that Expires is the storage.Message.Expires of the origin. It needs meta.FormatCopies.
+	Timed   bool
+	Expires int64
 }
 
 // ErrOriginReplaced says that the origin is not the stream that the mirror began as a copy of: the
@@ -49,15 +53,21 @@ func (a *apply) mirrored(m *mirroredParts, r *Result) error {
 		r.Err = api.ErrWrongLastSequence.With(last)
 		return nil
 	}
-	p := &publish{publishParts: m.publishParts, seq: m.seq, time: m.time}
+	p := &publish{publishParts: m.publishParts, seq: m.seq, time: m.time, fits: m.fits}
 	a.prepare(p)
 	a.adopt(p)
+	if m.timed {
+		p.ttl = exactTTL(m.expires)
+	}
 	missing := len(m.subject) == 0 || a.isTooLarge(p)
 	if !missing {
 		p.prior, _ = a.tx.Subject(p.name)
-		if err := a.checkRoom(p, r); err != nil || r.Err != nil {
+		if err := a.checkCopyRoom(key, m.seq, p, r); err != nil || r.Err != nil {
 			return err // A refusal holds until there is room.
 		}
+		a.clearSkipped(key, p.name, m.seq)
+	} else if len(m.subject) > 0 {
+		a.noteSkipped(key, m.seq, p)
 	}
 	if origin == 0 {
 		a.advance(&copiedParts{source: key, origin: m.origin})
@@ -87,11 +97,19 @@ type mirroredParts struct {
 	origin, prev, seq uint64
 	time              int64
 	publishParts
+
+	timed   bool // see KindMirroredTimed
+	expires int64
+	fits    bool // see publish
 }
 
 // AppendMirrored appends the command to b. The caller may reuse b once the command is proposed.
 func AppendMirrored(b []byte, m *Mirrored) []byte {
-	b = append(b, byte(KindMirrored))
+	if m.Timed {
+		b = binary.AppendVarint(append(b, byte(KindMirroredTimed)), m.Expires)
+	} else {
+		b = append(b, byte(KindMirrored))
+	}
 	b = binary.AppendUvarint(b, m.Origin)
 	b = binary.AppendUvarint(b, m.Prev)
 	b = binary.AppendUvarint(b, m.Seq)
@@ -100,6 +118,19 @@ func AppendMirrored(b []byte, m *Mirrored) []byte {
 		return b
 	}
 	return appendMessage(b, m.Subject, m.Header, m.Data)
+}
+
+func decodeMirroredTimed(b []byte) (*mirroredParts, error) {
+	expires, n := binary.Varint(b)
+	if n <= 0 {
+		return nil, errCommand
+	}
+	m, err := decodeMirrored(b[n:])
+	if err != nil {
+		return nil, err
+	}
+	m.timed, m.expires = true, expires
+	return m, nil
 }
 
 func decodeMirrored(b []byte) (m *mirroredParts, err error) {

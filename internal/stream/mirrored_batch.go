@@ -27,7 +27,11 @@ func decodeMirroredBatch(b []byte) (all []*mirroredParts, err error) {
 		if b = b[4:]; n == 0 || n > uint64(len(b)) {
 			return nil, errCommand
 		}
-		m, err := decodeMirrored(b[1:n])
+		decode := decodeMirrored
+		if Kind(b[0]) == KindMirroredTimed {
+			decode = decodeMirroredTimed
+		}
+		m, err := decode(b[1:n])
 		if err != nil {
 			return nil, err
 		}
@@ -74,6 +78,7 @@ func (a *apply) checkMirroredRoom(all []*mirroredParts) (*api.Error, error) {
 	st := a.tx.State()
 	sizes := make(map[string][]uint64) // of each subject's messages, oldest first
 	cleared := false                   // by a rollup of the whole stream
+	var stored []*publish
 	for _, m := range all {
 		p := &publish{publishParts: m.publishParts}
 		a.prepare(p)
@@ -81,6 +86,7 @@ func (a *apply) checkMirroredRoom(all []*mirroredParts) (*api.Error, error) {
 		if len(m.subject) == 0 || a.isTooLarge(p) {
 			continue
 		}
+		stored, m.fits = append(stored, p), a.allowance != nil
 		if p.rollup == rollupAll {
 			st.Msgs, st.Bytes, cleared = 0, 0, true
 			clear(sizes)
@@ -109,10 +115,13 @@ func (a *apply) checkMirroredRoom(all []*mirroredParts) (*api.Error, error) {
 		for _, freed := range history[:evicted] {
 			st.Bytes -= freed
 		}
-		if c.MaxBytes > 0 && st.Bytes > uint64(c.MaxBytes) {
+		if c.MaxBytes > 0 && !m.fits && st.Bytes > uint64(c.MaxBytes) {
 			return api.ErrStoreFailed.With("maximum bytes exceeded"), nil
 		}
 		sizes[p.name] = append(history[evicted:], size)
+	}
+	if a.allowance != nil && c.Mirror != nil {
+		return a.checkCopiedBytes(c.Mirror.Key(), all[0].seq, stored...)
 	}
 	return nil, nil
 }

@@ -47,6 +47,7 @@ func (a *apply) applyMirroredRemovals(body []byte, r *Result) error {
 		return nil
 	}
 	defer a.logRemovals()()
+	source := a.set.Config.Mirror.Key()
 	for len(d.B) > 0 {
 		flags, seq, subj := d.Byte(), d.Uvarint(), string(d.Bytes())
 		if d.Bad {
@@ -55,6 +56,7 @@ func (a *apply) applyMirroredRemovals(body []byte, r *Result) error {
 		if !subject.ValidLiteral(subj) {
 			continue
 		}
+		a.clearSkipped(source, subj, seq)
 		if err := a.mirrorRemoval(subj, min(seq, a.tx.State().LastSeq+1), flags&removalSingle != 0, flags&removalPurged != 0); err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -36,17 +37,26 @@ func (a *apply) jump(c *Configure) error {
 // The bounds of one step.
 const adoptMessagesMax, adoptBytesMax = 1000, 4 << 20
 
-// AdoptsLeases reports whether the leader must propose KindAdoptLeases.
-func (s *Stream) AdoptsLeases() bool { return s.lineage.Load().Unleased != api.SeqSpan{} }
+// NextPassStep returns the command with which the leader must continue a pass over the stored messages, or nil. Any
+// goroutine may call it.
+func (s *Stream) NextPassStep() []byte {
+	switch {
+	case s.allowance.Load().counting():
+		return []byte{byte(KindCountAllowance)}
+	case s.lineage.Load().Unleased != api.SeqSpan{}:
+		return EncodeAdoptLeases()
+	}
+	return nil
+}
 
 // EncodeAdoptLeases returns a KindAdoptLeases command.
 func EncodeAdoptLeases() []byte { return []byte{byte(KindAdoptLeases)} }
 
 func (a *apply) applyAdoptLeases([]byte, *Result) error {
-	l, t := *a.lineage, a.leaseTable()
+	l := *a.lineage
 	for n, size := 0, 0; l.Unleased != (api.SeqSpan{}) && n < adoptMessagesMax && size < adoptBytesMax; n++ {
 		seq, subj, ok := a.tx.NextSeq(nil, l.Unleased.First())
-		if !ok || seq > l.Unleased.Last() || !a.set.leasable {
+		if !ok || seq > l.Unleased.Last() || !a.set.leasable && a.set.Lifetimes.Untimed == 0 {
 			l.Unleased = api.SeqSpan{}
 			break
 		}
@@ -59,14 +69,25 @@ func (a *apply) applyAdoptLeases([]byte, *Result) error {
 			return err
 		}
 		size += len(m.Data)
-		if id, lease, ok := a.leaseOf(m.Header); ok && !header.IsMarker(m.Header) && t.byKey[subj] == nil {
-			if t.byID[id] == nil {
-				lease.Since = m.Time
-				t.save(a.tx, lease)
-			}
-			t.attach(a.tx, subj, t.byID[id])
+		if err := a.restoreDeadline(&m); err != nil {
+			return err
+		}
+		if _, live := a.tx.Subject(subj); live {
+			a.adoptLease(&m)
 		}
 	}
 	a.setLineage(l)
 	return nil
+}
+
+// adoptLease attaches a key to the lease that its mirrored revision names.
+func (a *apply) adoptLease(m *storage.Message) {
+	t := a.leaseTable()
+	if id, lease, ok := a.leaseOf(m.Header); ok && !header.IsMarker(m.Header) && t.byKey[m.Subject] == nil {
+		if t.byID[id] == nil {
+			lease.Since = m.Time
+			t.save(a.tx, lease)
+		}
+		t.attach(a.tx, m.Subject, t.byID[id])
+	}
 }

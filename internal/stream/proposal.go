@@ -81,6 +81,14 @@ func mirroredMessage(body []byte) ([]*mirroredParts, error) {
 	return []*mirroredParts{m}, nil
 }
 
+func timedMessage(body []byte) ([]*mirroredParts, error) {
+	m, err := decodeMirroredTimed(body)
+	if err != nil {
+		return nil, err
+	}
+	return []*mirroredParts{m}, nil
+}
+
 func copiedMessage(body []byte) ([]*mirroredParts, error) {
 	c, err := decodeCopied(body)
 	if err != nil {

@@ -29,6 +29,10 @@ type publish struct {
 
 	scope     subject.Scope // the keys that the sender may write, if the message names a lease
 	published bool          // a client wrote it to this stream; it is not copied, restored, scheduled or a marker of the server
+
+	fits       bool // max_bytes has been applied to it; see checkCopiedBytes
+	rewritten  bool // it takes the place of a mirrored message; see rewrite
+	movedBytes int  // the size of that message, which may exceed the maximum value size
 }
 
 // rollup says which earlier messages a new one replaces.
@@ -48,6 +52,9 @@ func (a *apply) publish(parts publishParts, r *Result) error {
 func (a *apply) take(p *publish, r *Result) error {
 	if err := a.expireForWrite(p.publishParts, r); err != nil || r.Err != nil {
 		return err
+	}
+	if a.moves(p) {
+		return a.move(p, r)
 	}
 	if ok, err := a.admit(p, r); err != nil || !ok {
 		return err
@@ -125,7 +132,7 @@ func (a *apply) checkMessage(p *publish) *api.Error {
 		return api.ErrUnavailable // The mirror is about to be promoted.
 	case a.set.lacksWriter(p.header):
 		return errNoWriter
-	case c.MaxMsgSize >= 0 && a.chargedBytes(p) > int(c.MaxMsgSize):
+	case c.MaxMsgSize >= 0 && a.chargedBytes(p) > max(int(c.MaxMsgSize), p.movedBytes):
 		return api.ErrMessageExceedsMaximum
 	case len(p.header) > headerBytesMax:
 		return api.ErrHeaderExceedsMaximum
@@ -222,6 +229,9 @@ func (a *apply) lastOn(p *publish) uint64 {
 func (a *apply) checkRoom(p *publish, r *Result) error {
 	c := &a.set.Config
 	size := storage.RecordSize(len(p.name), len(p.header), len(p.data))
+	if a.allowance != nil {
+		size = uint64(a.weigh(p.message()).Values)
+	}
 	if c.MaxBytes > 0 && size > uint64(c.MaxBytes) {
 		// Storing it would remove everything, this message included.
 		r.Err = api.ErrStoreFailed.With("maximum bytes exceeded")
@@ -240,13 +250,13 @@ func (a *apply) checkRoom(p *publish, r *Result) error {
 		return nil
 	}
 	st := a.tx.State()
-	st.Msgs, st.Bytes = st.Msgs+a.ahead.msgs, st.Bytes+a.ahead.bytes
+	st.Msgs, st.Bytes = st.Msgs+a.ahead.msgs, a.usedBytes()+a.ahead.bytes
 	evicts := full || p.rollup == rollupAll || p.rollup == rollupSubject && p.prior.Msgs > 0
 	if c.MaxMsgs > 0 && st.Msgs >= uint64(c.MaxMsgs) && !evicts {
 		r.Err = api.ErrStoreFailed.With("maximum messages exceeded")
 		return nil
 	}
-	if c.MaxBytes <= 0 || st.Bytes+size <= uint64(c.MaxBytes) {
+	if c.MaxBytes <= 0 || p.fits || st.Bytes+size <= uint64(c.MaxBytes) {
 		return nil
 	}
 	over, freed := st.Bytes+size-uint64(c.MaxBytes), uint64(0)
@@ -284,7 +294,7 @@ func (a *apply) freedBy(p *publish, full bool, enough uint64) (freed uint64, err
 			err = fmt.Errorf("stream: load message %d: %w", seq, err)
 			return false
 		}
-		freed += m.Size()
+		freed += uint64(a.weigh(&m).Values)
 		return true
 	})
 	return freed, err
@@ -293,6 +303,9 @@ func (a *apply) freedBy(p *publish, full bool, enough uint64) (freed uint64, err
 // store writes the message, with all that follows from it.
 func (a *apply) store(p *publish, r *Result) error {
 	defer a.retainer.stored()
+	if err := a.endOvertaken(p); err != nil {
+		return err
+	}
 	if err := a.inheritTTL(p); err != nil {
 		return err
 	}
@@ -322,7 +335,7 @@ func (a *apply) store(p *publish, r *Result) error {
 	if again := a.set.republish.make(&msg, p.prior.Last); again != nil {
 		r.Republish = append(r.Republish, again)
 	}
-	if err := a.noteSchedule(p, msg.Seq); err != nil {
+	if err := a.noteSchedule(p, msg.Seq); err != nil || p.rewritten {
 		return err
 	}
 	return a.trimTotals()
@@ -333,9 +346,11 @@ func (p *publish) put(a *apply, msg *storage.Message) (err error) {
 	a.s.events = append(a.s.events, Event{Seq: msg.Seq, Subject: p.name})
 	a.s.observers.changes.store(p, msg)
 	a.storing = p.name
+	a.account(msg, 1)
 	a.indexStored(msg, p.prior.Last)
 	if tx, ok := a.tx.(storage.Overwriter); ok && p.prior.Msgs == 1 && p.rollup == rollupNone && a.set.Config.MaxMsgsPerSubject == 1 {
 		a.s.events = append(a.s.events, Event{Seq: p.prior.Last, Subject: p.name, Removed: true})
+		a.unaccount(p.prior.Last)
 		err = tx.Overwrite(*msg)
 	} else if err = a.tx.Append(*msg); err == nil {
 		err = a.makeRoom(p, msg.Seq)

@@ -22,18 +22,40 @@ func (a *apply) logRemovals() (end func()) {
 				seqs = append(seqs, e.Seq)
 			}
 		}
-		slices.Sort(seqs)
-		var spans []api.SeqSpan
-		for _, seq := range seqs {
-			spans = api.AppendSeq(spans, seq)
-		}
-		after := a.tx.State().LastSeq
-		if after > last {
-			spans = append(spans, api.SeqSpan{last + 1, after})
-		}
-		for part := range slices.Chunk(spans, consumer.RemovalSpansMax) {
-			a.removals = append(a.removals, api.Removal{After: after, Time: a.now(), Seqs: slices.Clone(part)})
-		}
+		a.flushReported()
+		a.appendRemovals(seqs, last, a.tx.State().LastSeq)
+	}
+}
+
+// appendRemovals logs the removal of seqs, and of the sequences in (last, after].
+func (a *apply) appendRemovals(seqs []uint64, last, after uint64) {
+	slices.Sort(seqs)
+	var spans []api.SeqSpan
+	for _, seq := range seqs {
+		spans = api.AppendSeq(spans, seq)
+	}
+	if after > last {
+		spans = append(spans, api.SeqSpan{last + 1, after})
+	}
+	for part := range slices.Chunk(spans, consumer.RemovalSpansMax) {
+		a.removals = append(a.removals, api.Removal{After: after, Time: a.now(), Seqs: slices.Clone(part)})
+	}
+}
+
+// reportRemoved is logRemovals for single messages. Those that go between the same two revisions share one event, so
+// that a large expiry does not overflow the log.
+func (a *apply) reportRemoved(seqs ...uint64) {
+	if last := a.tx.State().LastSeq; last != a.reportedAfter {
+		a.flushReported()
+		a.reportedAfter = last
+	}
+	a.reported = append(a.reported, seqs...)
+}
+
+func (a *apply) flushReported() {
+	if len(a.reported) > 0 {
+		a.appendRemovals(a.reported, a.reportedAfter, a.reportedAfter)
+		a.reported = nil
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 // remove removes one message that is there.
 func (a *apply) remove(seq uint64, subj string) error {
+	a.unaccount(seq)
 	ok, err := a.tx.Remove(seq)
 	if err != nil {
 		return fmt.Errorf("stream: remove message %d: %w", seq, err)
@@ -107,9 +108,12 @@ func (a *apply) evict(limit uint64) (done bool, err error) {
 	}
 	for ; ; limit-- {
 		st := a.tx.State()
-		over := c.MaxMsgs > 0 && st.Msgs > uint64(c.MaxMsgs) || c.MaxBytes > 0 && st.Bytes > uint64(c.MaxBytes)
+		over := c.MaxMsgs > 0 && st.Msgs > uint64(c.MaxMsgs) || c.MaxBytes > 0 && a.usedBytes() > uint64(c.MaxBytes) && !a.allowance.counting()
 		if !over || limit == 0 {
 			return !over, nil
+		}
+		if a.allowance != nil { // A backup follower cannot compute these evictions.
+			a.reportRemoved(st.FirstSeq)
 		}
 		if n, err := a.removeFirst(nil, 0, 1); err != nil || n == 0 {
 			return true, err
@@ -178,6 +182,7 @@ func (a *apply) delete(d Delete, r *Result) error {
 	}
 	defer a.logRemovals()()
 	if d.Erase {
+		a.unaccount(seq)
 		if _, err := a.tx.Erase(seq); err != nil {
 			return fmt.Errorf("stream: erase message %d: %w", seq, err)
 		}

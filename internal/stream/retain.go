@@ -194,7 +194,7 @@ func (t *retainer) record(m *storage.Message, flags changelog.Flags, lastSeq uin
 	if t.storing != "" {
 		rec.Flags |= changelog.Displaced
 		rec.Removed = lastTime
-	} else if due := t.a.set.expiresAt(m); due != 0 && due <= t.a.stamp {
+	} else if due := t.a.endsAt(m); due != 0 && due <= t.a.stamp {
 		rec.Flags |= changelog.Expired
 		rec.Removed = max(due, t.archive.Configured) // A shorter TTL does not apply to the time before it was set.
 	}

@@ -37,13 +37,17 @@ func (x *timedRecords) load(r storage.Reader, prefix string) (err error) {
 	x.changed()
 	r.AuxRange(prefix, func(key string, b []byte) bool {
 		d := fields.Reader{B: b}
-		x.index(timedRecord{key: strings.Clone(key[len(prefix):]), due: d.Varint(), first: d.Uvarint(), last: d.Uvarint()})
+		x.index(readTimedRecord(strings.Clone(key[len(prefix):]), &d))
 		if d.Bad {
 			err = fmt.Errorf("stream: malformed record %q", key)
 		}
 		return err == nil
 	})
 	return err
+}
+
+func readTimedRecord(key string, d *fields.Reader) timedRecord {
+	return timedRecord{key: key, due: d.Varint(), first: d.Uvarint(), last: d.Uvarint()}
 }
 
 func (x *timedRecords) size() int64 { return x.count.Load() }

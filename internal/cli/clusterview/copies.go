@@ -23,6 +23,8 @@ func (g *Group) stoppedCopies() (all []string) {
 	for _, c := range copies {
 		if why := c.Stopped(); why != "" {
 			all = append(all, fmt.Sprintf("its %s of %s has stopped: %s; %s", kind, kv.Label(c.Name), why, g.copyAdvice(c)))
+		} else if c.Skipped != nil {
+			all = append(all, fmt.Sprintf("its %s of %s %s", kind, kv.Label(c.Name), SkippedAdvice(g.Stream, c.Skipped)))
 		} else if c.Missed != nil {
 			all = append(all, fmt.Sprintf("its %s of %s %s", kind, kv.Label(c.Name), g.missedAdvice(c.Missed)))
 		}
@@ -39,11 +41,26 @@ func (g *Group) missedAdvice(m *api.Missed) string {
 	if !m.Deletes.IsZero() {
 		effect = "it may keep keys that were deleted or purged"
 	}
-	bucket, _ := kv.BucketName(g.Stream)
-	accept := api.MetadataAcceptMissed + "=" + m.Time.Add(time.Second).UTC().Format(time.RFC3339)
 	return fmt.Sprintf("has missed changes between revisions %d and %d that the origin no longer has, so %s; "+
 		"create it again, or compare it with the origin and accept the loss: %s",
-		m.Seqs.First(), m.Seqs.Last(), effect, cli.Words("cleat", "kv", "edit", bucket, "--metadata", accept))
+		m.Seqs.First(), m.Seqs.Last(), effect, acceptCommand(g.Stream, m.Time))
+}
+
+// SkippedAdvice describes the values that are too large for a bucket's mirror or source, and what resolves that.
+func SkippedAdvice(stream string, s *api.Skipped) string {
+	keys := cli.Plural(s.Keys, "key")
+	if s.More {
+		keys = "at least " + keys
+	}
+	return fmt.Sprintf("has skipped values that are too large for it, last at revision %d, so it has an older value or none for %s; "+
+		"raise its --max-value-size or --max-bucket-size and write them again, or accept the loss: %s",
+		s.Revision, keys, acceptCommand(stream, s.Time))
+}
+
+// acceptCommand returns the command that accepts what a copy has missed up to a time.
+func acceptCommand(stream string, until time.Time) string {
+	bucket, _ := kv.BucketName(stream)
+	return cli.Words("cleat", "kv", "edit", bucket, "--metadata", api.MetadataAcceptMissed+"="+until.Add(time.Second).UTC().Format(time.RFC3339))
 }
 
 // copyAdvice returns what resolves a mirror or source that has stopped.
@@ -68,7 +85,7 @@ func (g *Group) copyAdvice(c *api.StreamSourceInfo) string {
 	case is(api.ErrStreamNotFound):
 		return "it continues if you restore the origin: " + cli.Words("cleat", "backup", "restore", "TARGET", "--stream", c.Name) + "; " + end
 	case is(api.ErrStoreFailed) && isBucket:
-		return "it continues if you raise its limits, for example: " + edit + " --max-bucket-size=-1"
+		return "it continues once the origin fits, or if you raise its limits, for example: " + edit + " --max-bucket-size=-1"
 	case is(api.ErrStoreFailed):
 		return "it continues if you raise its limits, for example: " + edit + " --max-bytes=-1 --max-msgs=-1"
 	case is(api.ErrAccountResourcesExceeded), is(api.ErrInsufficientResources):

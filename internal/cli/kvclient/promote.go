@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -14,18 +15,47 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
+// CopyInfo is the part of api.StreamInfo that a promotion needs.
+type CopyInfo struct {
+	Config     jetstream.StreamConfig `json:"config"`
+	State      jetstream.StreamState  `json:"state"`
+	Mirror     *api.StreamSourceInfo  `json:"mirror"`
+	History    *api.History           `json:"cleat_history"`
+	KeyEndFrom uint64                 `json:"cleat_key_end_from"`
+}
+
+// CopyInfo describes a bucket that is or was a mirror.
+func (c Client) CopyInfo(ctx context.Context, bucket string) (*CopyInfo, error) {
+	info := new(CopyInfo)
+	return info, c.Request(ctx, "STREAM.INFO."+kv.StreamName(bucket), api.StreamInfoRequest{}, info)
+}
+
+// OriginRules returns the rules that a mirror's origin has last reported to it. They are zero if it has not.
+func (c Client) OriginRules(ctx context.Context, bucket string) (api.OriginRules, error) {
+	info, err := c.CopyInfo(ctx, bucket)
+	if err != nil || info.Mirror == nil || info.Mirror.Rules == nil {
+		return api.OriginRules{}, err
+	}
+	return *info.Mirror.Rules, nil
+}
+
 // AdoptMirroredKeys makes the keys of a promoted mirror readable, and returns how many it has moved. A mirror stores keys
 // under its origin's name, where the clients of an ordinary bucket do not look.
 //
-// Each current value gets a new revision, unless a client has written the key since the promotion. The history is
-// dropped. An interrupted call can be repeated.
+// Each current value gets a new revision with the same deadline, unless a client has written the key since the promotion.
+// The history is dropped. An interrupted call can be repeated.
 func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int, err error) {
 	s, err := c.JS.Stream(ctx, kv.StreamName(bucket))
 	if err != nil || s.CachedInfo().State.Msgs == 0 {
 		return 0, err
 	}
 	first, err := s.GetMsg(ctx, s.CachedInfo().State.FirstSeq) // Mirrored messages precede all others.
-	if err != nil {
+	if errors.Is(err, jetstream.ErrMsgNotFound) {              // It has just expired.
+		first, err = s.GetMsg(ctx, 1, jetstream.WithGetMsgSubject(">"))
+	}
+	if errors.Is(err, jetstream.ErrMsgNotFound) {
+		return 0, nil
+	} else if err != nil {
 		return 0, err
 	}
 	tokens := strings.SplitN(first.Subject, ".", 3)
@@ -33,6 +63,10 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 		return 0, nil
 	}
 	origin := tokens[1]
+	info, err := c.CopyInfo(ctx, bucket)
+	if err != nil {
+		return 0, err
+	}
 	consumer, err := s.OrderedConsumer(ctx, jetstream.OrderedConsumerConfig{
 		FilterSubjects: []string{kv.Subject(origin, ">")}, DeliverPolicy: jetstream.DeliverLastPerSubjectPolicy})
 	if err != nil {
@@ -60,18 +94,12 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 			continue
 		}
 		key, _ := kv.Key(origin, m.Subject())
-		put := nats.NewMsg(kv.Subject(bucket, key))
-		put.Data = m.Data()
-		if s.CachedInfo().Config.AllowMsgTTL && m.Headers().Get(jetstream.MsgTTLHeader) != "" {
-			put.Header.Set(jetstream.MsgTTLHeader, m.Headers().Get(jetstream.MsgTTLHeader))
-		}
-		if lease := m.Headers().Get(api.HeaderLease); lease != "" {
-			put.Header.Set(api.HeaderLease, lease)
-		}
+		put := info.moveOf(m, meta.Sequence.Stream)
+		put.Subject = kv.Subject(bucket, key)
 		if c.JS.Options().Domain != "" || c.JS.Options().APIPrefix != "" {
 			put.Subject = c.APIPrefix() + put.Subject
 		}
-		switch _, err := c.JS.PublishMsg(ctx, put, jetstream.WithExpectLastSequencePerSubject(0)); {
+		switch _, err := c.JS.PublishMsg(ctx, put); {
 		case err == nil:
 			moved++
 		case natskv.LeaseEnded(err): // The key ends with its lease.
@@ -80,4 +108,24 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 		}
 	}
 	return moved, s.Purge(ctx, jetstream.WithPurgeSubject(kv.Subject(origin, ">")))
+}
+
+// moveOf returns the put that moves a mirrored revision, without its subject. Before cluster format 16, it is an ordinary
+// create, which needs room and restarts the TTL.
+func (info *CopyInfo) moveOf(m jetstream.Msg, revision uint64) *nats.Msg {
+	put := &nats.Msg{Header: nats.Header{}, Data: m.Data()}
+	for name, values := range m.Headers() { // order: a copy
+		if prefix, _, _ := strings.Cut(strings.ToLower(name), "-"); prefix != "nats" && prefix != "cleat" || name == api.HeaderLease {
+			put.Header[name] = values
+		}
+	}
+	if info.KeyEndFrom > 0 && revision <= info.History.LastMirrored() {
+		put.Header.Set(api.HeaderMove, strconv.FormatUint(revision, 10))
+		return put
+	}
+	put.Header.Set(jetstream.ExpectedLastSubjSeqHeader, "0")
+	if ttl := m.Headers().Get(jetstream.MsgTTLHeader); ttl != "" && info.Config.AllowMsgTTL {
+		put.Header.Set(jetstream.MsgTTLHeader, ttl)
+	}
+	return put
 }

@@ -135,6 +135,8 @@ var Protections = []Protection{
 	{FormatCompaction, "compaction of delete markers by the server, which buckets cannot enable yet"},
 	{FormatFilterChecks, "pruning imports that detect a key which is created at the same moment"},
 	{FormatIncrement, "increments in one request; clients use compare-and-swap until then"},
+	{FormatKeyEnd, "keys that end with their newest revision, so that no older value returns after a TTL"},
+	{FormatCopies, "restores, mirrors and promotions that keep deadlines, and copies that take what their origin has taken"},
 }
 
 // FormatOf returns the format that a stream with this configuration requires.

@@ -98,6 +98,7 @@ func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Rea
 		if cfg.FeedMode() != "" {
 			what.Replica.Uptime = time.Duration(now - s.changes.opened.Load())
 			what.Replica.Epoch, what.Replica.Branched = source.WatchEpoch()
+			what.Replica.Rules = source.Rules
 		}
 		c.removals = consumer.NewRemovalFeed(source.Removals(), &what)
 		m := consumer.New(r, what, nil, now)

@@ -56,6 +56,8 @@ type copier struct {
 	buf     []byte
 	read    chan error // the outcome of a pending read index; see localOrigin.state
 	feed    feed
+	terms   terms
+	catchUp catchUp
 	resumption
 
 	mu struct {
@@ -242,6 +244,7 @@ func (c *copier) turn() (next, *api.Error) {
 	if c.following {
 		return next{after: copyHeartbeat}, nil
 	}
+	c.planCatchUp(target)
 	return c.copyPages(target, from)
 }
 
@@ -285,7 +288,10 @@ func (c *copier) copyPages(target *stream.Stream, from originReader) (next, *api
 				far.backlog.drop(stored) // A busy copier may never settle.
 			}
 		}
-		c.takePage(&pg)
+		if err := c.followTerms(&pg); err != nil {
+			return retry, unreadable(err)
+		}
+		c.takePage(c.withoutSuperseded(target, pg))
 		if len(pg.msgs) == 0 {
 			c.settle(from) // Held messages have no proposal whose outcome would start another turn.
 			return next{after: from.idle()}, nil
@@ -460,6 +466,7 @@ func (c *copier) align(target *stream.Stream, from originReader) error {
 		}
 	}
 	c.units.reset(seq)
+	c.alignTerms(target)
 	c.current = 0
 	if st := target.State(); st.Msgs > 0 && st.Msgs < st.LastSeq && !c.feed.live.Load() {
 		c.pruner.sawGap(st.LastSeq) // An earlier copier may have ended with a comparison still due.
@@ -519,7 +526,9 @@ func (c *copier) proposeCopy(m *storage.Message) {
 // upgrade, while some server does not support that command, it proposes them one by one.
 func (c *copier) proposeUnit(msgs []storage.Message) {
 	mirrored := func(m *storage.Message) *stream.Mirrored {
-		return &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: m.Seq, Time: m.Time, Subject: c.subject(m), Header: m.Header, Data: m.Data}
+		copied := &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: m.Seq, Time: m.Time, Subject: c.subject(m), Header: m.Header, Data: m.Data}
+		copied.Expires, copied.Timed = c.deadlineOf(m)
+		return copied
 	}
 	c.proposeRemovals(msgs[0].Seq)
 	if len(msgs) == 1 || !c.to.svc.cluster.Understands(meta.FormatConsumers) {

@@ -6,6 +6,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -24,6 +25,7 @@ type listing struct {
 	origin uint64 // the id of the origin stream
 	wake   chan struct{}
 	detail detail
+	feed   *consumer.PageCursor // nil: only stored messages are read
 }
 
 // run passes each page from sequence next on to visit, until visit is done or the origin, having reached limit, has no
@@ -41,6 +43,9 @@ func (l listing) run(next, limit uint64, visit func(pg *page, from uint64) (done
 		}
 		if group() != l.origin {
 			return 0, stream.ErrOriginReplaced
+		}
+		if pg.taken != nil {
+			pg.taken()
 		}
 		switch done, err := visit(&pg, next); {
 		case done, err != nil, pg.through >= limit && (pg.current || pg.newest == pg.through):
@@ -79,7 +84,7 @@ func (l listing) state(next uint64) (*api.OriginState, error) {
 func (l listing) open() (from originReader, group func() uint64, closeOrigin func(), err error) {
 	c := l.c
 	if !c.source.Here() {
-		o := &pushedOrigin{c: c, wake: func() { loop.Wake(l.wake) }, keysOnly: true, recorded: l.origin}
+		o := &pushedOrigin{c: c, wake: func() { loop.Wake(l.wake) }, keysOnly: true, listsFeed: l.feed != nil, recorded: l.origin}
 		return o, func() uint64 { return o.group(l.origin) }, func() { o.close(true) }, nil
 	}
 	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), c.source.Name)
@@ -88,11 +93,11 @@ func (l listing) open() (from originReader, group func() uint64, closeOrigin fun
 	}
 	switch m := cs.UsableMachine(); {
 	case m != nil:
-		from = localOrigin{Stream: m, detail: l.detail}
+		from = localOrigin{Stream: m, detail: l.detail, feed: l.feed}
 	case c.to.svc.requests == nil:
 		return nil, nil, nil, cluster.ErrUnavailable
 	default:
-		from = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done, detail: l.detail}
+		from = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done, detail: l.detail, feed: l.feed}
 	}
 	return from, func() uint64 { return cs.Assignment().Group }, func() {}, nil
 }

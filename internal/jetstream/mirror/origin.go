@@ -41,8 +41,9 @@ type page struct {
 	pending uint64 // the messages after through; only a remoteOrigin counts them
 	blocked bool   // the origin sends no more until further messages are acknowledged
 
-	history     string // the id of the origin's history; "" if unknown
-	reconnected bool   // the page is empty, and the origin may have restarted since the previous one
+	history     string           // the id of the origin's history; "" if unknown
+	rules       *api.OriginRules // nil if unknown, or reported by events
+	reconnected bool             // the page is empty, and the origin may have restarted since the previous one
 
 	// Only a page of the feed has these. Later pages repeat the events until taken is called.
 	events []api.FeedEvent
@@ -99,7 +100,7 @@ func (o localOrigin) state(start uint64) (*api.OriginState, error) {
 func (o localOrigin) page(filters []string, from uint64) (page, error) {
 	pg, err := o.messages(filters, from)
 	if state := o.OriginState(); state != nil {
-		pg.history = state.History.ID
+		pg.history, pg.rules = state.History.ID, state.Rules
 	}
 	return pg, err
 }
@@ -134,7 +135,7 @@ func (o localOrigin) next(filters []string, from uint64) (m storage.Message, ok 
 	if o.detail != sequencesOnly {
 		m, ok, err = o.NextOf(filters, from)
 		if o.detail == withoutValues {
-			m.Header, m.Data = slices.Clone(m.Header), nil // The header may share the value's memory.
+			m.Header, m.Data, m.Omitted = slices.Clone(m.Header), nil, len(m.Data) // The header may share the value's memory.
 		}
 		return m, ok, err
 	}
@@ -156,6 +157,7 @@ type remoteOrigin struct {
 	copier  *copier       // whose turns make the requests; nil for a pruner, which has its own goroutine
 
 	detail detail
+	feed   *consumer.PageCursor // see localOrigin
 }
 
 var errOriginSilent = errors.New("no replica of the origin stream is reachable")
@@ -190,23 +192,27 @@ type PageResponse struct {
 	History  string               `json:"history,omitempty"` // likewise
 	State    *api.OriginState     `json:"state,omitempty"`
 
+	// Servers before 0.10 omit these.
+	Rules     *api.OriginRules `json:"rules,omitempty"`
+	Deadlines map[uint64]int64 `json:"deadlines,omitempty"` // storage.Message.Expires by sequence
+
 	// Event confirms that the page is from the feed, and Removals is then the position for the next request.
 	Event    *api.FeedEvent          `json:"event,omitempty"`
 	Removals changelog.RemovalCursor `json:"removals,omitzero"`
 }
 
 func (o *remoteOrigin) page(filters []string, from uint64) (page, error) {
-	feed := o.copier.feedCursor()
+	feed := o.feed
 	r, err := o.ask(&PageRequest{Filters: filters, From: from, Feed: feed, KeysOnly: o.detail == sequencesOnly, NoValues: o.detail == withoutValues})
 	if err != nil {
 		return page{}, err
 	}
-	pg := page{through: r.Through, pending: r.Pending, history: r.History, current: r.Current || r.Pending == 0 && r.Through >= from}
+	pg := page{through: r.Through, pending: r.Pending, history: r.History, rules: r.Rules, current: r.Current || r.Pending == 0 && r.Through >= from}
 	if r.Event != nil && feed != nil {
 		pg.current, pg.events, pg.taken = r.Current, []api.FeedEvent{*r.Event}, func() { feed.Removals = r.Removals }
 	}
 	for _, m := range r.Messages {
-		pg.msgs = append(pg.msgs, storage.Message{Seq: m.Seq, Time: m.Time.UnixNano(), Subject: m.Subject, Header: m.Header, Data: m.Data})
+		pg.msgs = append(pg.msgs, storage.Message{Seq: m.Seq, Time: m.Time.UnixNano(), Expires: r.Deadlines[m.Seq], Subject: m.Subject, Header: m.Header, Data: m.Data})
 	}
 	return pg, nil
 }
@@ -286,7 +292,7 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 	if q.Time != nil {
 		r.Through, err = from.seqAtTime(*q.Time)
 	} else if pg, err = from.page(q.Filters, q.From); err == nil {
-		r.Through, r.Current, r.History = pg.through, pg.current, pg.history
+		r.Through, r.Current, r.History, r.Rules = pg.through, pg.current, pg.history, pg.rules
 		r.Pending, err = from.CountOf(q.Filters, r.Through+1)
 	}
 	if err != nil {
@@ -296,7 +302,11 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 		pg.taken()
 		r.Event, r.Removals = &pg.events[0], q.Feed.Removals
 	}
+	r.Deadlines = make(map[uint64]int64)
 	for _, m := range pg.msgs {
+		if m.Expires != 0 {
+			r.Deadlines[m.Seq] = m.Expires
+		}
 		r.Messages = append(r.Messages, &api.StoredMessage{Subject: m.Subject, Seq: m.Seq, Header: m.Header, Data: m.Data, Time: time.Unix(0, m.Time).UTC()})
 	}
 	return &r, nil
@@ -313,7 +323,7 @@ func (c *copier) originOf(cs *cluster.Stream) (originReader, *api.Error) {
 	}
 	far := c.far.Load()
 	if far == nil || far.stream != cs {
-		far = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done, copier: c}
+		far = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done, copier: c, feed: c.feedCursor()}
 		c.far.Store(far)
 	}
 	return far, nil

@@ -23,10 +23,11 @@ import (
 // another account or domain, which may be on nats-server. If a message is lost, or a probe shows that the consumer is
 // gone, it creates a new consumer that starts after the last copied message.
 type pushedOrigin struct {
-	c        *copier
-	wake     func()          // wakes the copier or pruner that reads
-	local    *cluster.Stream // the origin, if it is an interest stream of the same account
-	keysOnly bool            // the consumer omits the values
+	c         *copier
+	wake      func()          // wakes the copier or pruner that reads
+	local     *cluster.Stream // the origin, if it is an interest stream of the same account
+	keysOnly  bool            // the consumer omits the values
+	listsFeed bool            // with keysOnly: it reads the feed, and not only the stored messages
 
 	// Owned by the goroutine that reads.
 	open     bool
@@ -128,10 +129,16 @@ func (o *pushedOrigin) page(_ []string, from uint64) (page, error) {
 	if o.origin != nil {
 		pg.history = o.origin.History.ID
 	}
+	if o.asksForFeed() && o.origin != nil && o.origin.Rules != nil {
+		for i := range pg.msgs {
+			m := &pg.msgs[i]
+			m.Header, m.Expires = header.CutDeadline(m.Header, m.Time)
+		}
+	}
 	return pg, nil
 }
 
-func (o *pushedOrigin) asksForFeed() bool { return !o.keysOnly && o.c.feed.Mode != "" }
+func (o *pushedOrigin) asksForFeed() bool { return (!o.keysOnly || o.listsFeed) && o.c.feed.Mode != "" }
 
 func (o *pushedOrigin) state(start uint64) (*api.OriginState, error) {
 	if o.open || start == 0 {
@@ -415,6 +422,7 @@ func (o *pushedOrigin) config(from uint64, at *time.Time) *api.ConsumerConfig {
 	if o.asksForFeed() {
 		cfg.Metadata[api.MetadataRemovals] = string(o.c.feed.Mode)
 		cfg.Metadata[api.MetadataFeedSince] = strconv.FormatUint(o.c.feed.Since, 10)
+		cfg.Metadata[api.MetadataDeadlines] = "true"
 	}
 	if o.keysOnly {
 		cfg.Name, cfg.HeadersOnly, cfg.InactiveThreshold = cfg.Name+"_keys", true, keysAway

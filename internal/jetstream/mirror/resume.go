@@ -45,6 +45,7 @@ func diverged(evidence string) *api.Error {
 // recheck makes the copier check its origin before it copies more.
 func (c *copier) recheck() {
 	c.aligned, c.checked, c.read, c.feed.placed = false, false, nil, false
+	c.catchUp.through, c.catchUp.keep = 0, nil
 	c.pruner.caughtUp(c.group, 0) // The keys that the origin lacks may be lost writes.
 }
 

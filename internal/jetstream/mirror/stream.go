@@ -140,7 +140,10 @@ func (s *Stream) wakeCopiers() {
 
 // Describe adds the progress of the copies to the description of the stream.
 func (s *Stream) Describe(info *api.StreamInfo) {
-	cfg := s.stream.Config()
+	cfg, m := s.stream.Config(), s.stream.Machine()
+	if m != nil {
+		info.KeyEndFrom, info.Allowance = m.KeyEndFrom(), m.Allowance()
+	}
 	for _, o := range cfg.Origins() {
 		s.mu.Lock()
 		c := s.copiers[o.Key()]
@@ -148,6 +151,14 @@ func (s *Stream) Describe(info *api.StreamInfo) {
 		i := &api.StreamSourceInfo{Name: o.Name, External: o.External, Active: -1, FilterSubject: o.FilterSubject, SubjectTransforms: o.SubjectTransforms}
 		if c != nil {
 			c.describe(i)
+		}
+		if m != nil {
+			i.Skipped = m.Skipped(o.Key(), s.stream.LogTime())
+		}
+		if m != nil && cfg.Mirror != nil {
+			if terms, _ := m.Origin(o.Key()); terms.Rules != (api.OriginRules{}) {
+				i.Rules = &terms.Rules
+			}
 		}
 		if cfg.Mirror != nil {
 			info.Mirror = i

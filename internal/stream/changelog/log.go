@@ -92,6 +92,7 @@ type entry struct {
 	prev     uint64        // previous revision of the key, 0 if there is none
 	purgedBy atomic.Uint64 // revision of the purge marker that erased it, or 0
 	time     int64
+	expires  int64
 
 	offset, subjectLen, headerLen, dataLen uint32
 
@@ -131,7 +132,7 @@ func (l *Log) append(m *storage.Message, prev uint64, kind Kind, shared bool) {
 		c = l.tail(size + len(m.Data))
 	}
 	c.entries = append(c.entries, entry{
-		seq: m.Seq, prev: prev, time: m.Time, marker: kind != Value, offset: uint32(len(c.data)),
+		seq: m.Seq, prev: prev, time: m.Time, expires: m.Expires, marker: kind != Value, offset: uint32(len(c.data)),
 		subjectLen: uint32(len(m.Subject)), headerLen: uint32(len(m.Header)), dataLen: uint32(len(copied)),
 	})
 	c.data = append(append(append(c.data, m.Subject...), m.Header...), copied...)
@@ -308,7 +309,7 @@ func (c *chunk) subject(e *entry) string {
 }
 
 func (c *chunk) message(e *entry) storage.Message {
-	m := storage.Message{Seq: e.seq, Time: e.time, Subject: c.subject(e)}
+	m := storage.Message{Seq: e.seq, Time: e.time, Expires: e.expires, Subject: c.subject(e)}
 	header := e.offset + e.subjectLen
 	data := header + e.headerLen
 	if e.headerLen > 0 {

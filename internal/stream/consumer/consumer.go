@@ -57,6 +57,7 @@ type Consumer struct {
 	start     Start
 	view      api.View
 
+	deadlines      bool // see api.MetadataDeadlines
 	reportsDeletes bool // see breakSequence
 	dropped        bool // see KeyDropped
 
@@ -100,7 +101,7 @@ type delivery struct {
 func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 	c := &Consumer{
 		stream: spec.Stream, name: spec.Name, cfg: spec.Config, created: spec.Created, start: spec.Start, view: spec.View,
-		acks: acks, deliverTo: spec.Config.DeliverAddress(),
+		acks: acks, deliverTo: spec.Config.DeliverAddress(), deadlines: spec.Config.WantsDeadlines(),
 		ackPrefix: "$JS.ACK." + spec.Stream + "." + spec.Name + ".",
 		unbound:   now, lastAsked: now, returning: spec.TakenOver,
 	}
@@ -350,6 +351,9 @@ func (c *Consumer) send(d *delivery, to, queue, pin string, t *Turn) int {
 	o.Reply = t.replies.encode(c.ackPrefix, m, count, seq, c.source.pending())
 	if c.cfg.HeadersOnly {
 		o.Header, o.Data = withSize(m), nil
+	}
+	if c.deadlines {
+		o.Header = header.WithDeadline(o.Header, m.Time, m.Expires)
 	}
 	if pin != "" {
 		o.Header = header.Add(o.Header, "Nats-Pin-Id", pin)

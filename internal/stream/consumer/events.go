@@ -24,6 +24,7 @@ type Replica struct {
 	Epoch    string
 	Uptime   time.Duration
 	Branched func() bool // reports whether the epoch has changed since the last call
+	Rules    func() api.OriginRules
 }
 
 // events is the state of a consumer that has asked for the feed; see api.FeedMode.
@@ -31,6 +32,9 @@ type events struct {
 	mode     api.FeedMode
 	branched func() bool
 	start    *api.FeedStart // until it is sent
+
+	rules     func() api.OriginRules // nil unless the reader is a copy
+	sentRules api.OriginRules
 
 	at    changelog.RemovalCursor
 	first uint64 // the first Raft log entry after at with a removal to report, or 0
@@ -45,6 +49,9 @@ func newEvents(r storage.Reader, spec *Spec) *events {
 	scope := api.ShortHash(strings.Join(slices.Sorted(slices.Values(Filters(cfg))), " "))
 	e := &events{mode: cfg.FeedMode(), branched: spec.Replica.Branched, at: log.RemovalsEnd(),
 		start: &api.FeedStart{From: ResumePoint(r, spec.FeedStart.Log, cfg), Epoch: spec.Replica.Epoch, Scope: scope, Uptime: spec.Replica.Uptime}}
+	if cfg.WantsDeadlines() {
+		e.rules = spec.Replica.Rules
+	}
 	if from, since := e.start.From, cfg.FeedSince(); from > 0 && since <= e.at.After && spec.Delivered.Consumer == 0 {
 		e.at = changelog.RemovalCursor{After: max(from-1, since)}
 	}
@@ -93,7 +100,11 @@ func (c *Consumer) report(t *Turn) {
 	}
 	ev.Incomplete = !complete || f.incomplete || ev.NewEpoch
 	e.at, e.first, e.start, f.lost, f.incomplete = log.RemovalsEnd(), 0, nil, Gap{}, false
-	if ev.Start != nil || ev.Incomplete || len(ev.Keys) > 0 || c.receipt.doubt {
+	if e.rules != nil && e.rules() != e.sentRules {
+		e.sentRules = e.rules()
+		ev.Rules = &e.sentRules
+	}
+	if ev.Start != nil || ev.Rules != nil || ev.Incomplete || len(ev.Keys) > 0 || c.receipt.doubt {
 		c.sendEvent(t, ev)
 	}
 }

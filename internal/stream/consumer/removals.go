@@ -133,16 +133,26 @@ func (f *RemovalFeed) retained(r storage.Reader, passed uint64) (all []api.Remov
 	if a == nil || !a.Linked {
 		return nil, true
 	}
-	// A window that starts too late may still explain everything. The client checks that against the message count.
-	a.Removed(f.after, min(passed, f.floor-1), func(rec *changelog.Record) bool {
-		if rec.Is(changelog.Displaced | changelog.Expired) {
-			return true
-		}
+	add := func(rec *changelog.Record) {
 		if n := len(all); n == 0 || all[n-1].After != rec.After || all[n-1].Time != rec.Removed || len(all[n-1].Seqs) == RemovalSpansMax {
 			all = append(all, api.Removal{After: rec.After, Time: rec.Removed})
 		}
 		last := &all[len(all)-1]
 		last.Seqs = api.AppendSeq(last.Seqs, rec.Seq)
+	}
+	var expired changelog.Record // the previous one
+	// A window that starts too late may still explain everything. The client checks that against the message count.
+	a.Removed(f.after, min(passed, f.floor-1), func(rec *changelog.Record) bool {
+		switch {
+		case rec.Is(changelog.Displaced):
+		case !rec.Is(changelog.Expired):
+			add(rec)
+		default:
+			if expired.Subject == rec.Subject && expired.After == rec.After { // It may have ended with its key.
+				add(&expired)
+			}
+			expired = *rec
+		}
 		return true
 	})
 	for _, removal := range all {

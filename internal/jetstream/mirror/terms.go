@@ -1,0 +1,108 @@
+package mirror
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// A mirror ends keys by itself while its origin is away, so it needs each message's deadline and the origin's rules. cleat
+// reports both from 0.10 on. For other origins, they follow from the TTL header and the stream's configuration.
+
+// terms is a copier's knowledge of stream.Origin. The turn that is running owns it.
+type terms struct {
+	rules    api.OriginRules
+	reported *api.OriginState // the state from which rules were last taken
+	nextAsk  time.Time        // for an origin that reports no rules
+
+	proposed stream.Origin
+	recorded bool // the destination has a record, or is about to
+}
+
+// followsTerms reports whether a bucket copies a bucket, and the cluster supports stream.Origin.
+func (c *copier) followsTerms() bool {
+	return c.feed.Mode != "" && c.to.svc.cluster.Understands(meta.FormatCopies)
+}
+
+// originReportsTerms reports whether pages have exact deadlines, provided that followsTerms is true.
+func (c *copier) originReportsTerms() bool {
+	return c.source.Here() || c.origin != nil && c.origin.Rules != nil
+}
+
+// alignTerms continues from what the destination has recorded.
+func (c *copier) alignTerms(target *stream.Stream) {
+	t := &c.terms
+	t.proposed, t.recorded = target.Origin(c.key)
+	t.rules = cmp.Or(t.rules, t.proposed.Rules)
+	if o := c.origin; o != t.reported && o != nil && o.Rules != nil {
+		t.rules, t.reported = *o.Rules, o
+	}
+}
+
+// followTerms proposes the origin's rules if they have changed, ahead of the messages of a page.
+func (c *copier) followTerms(pg *page) error {
+	t := &c.terms
+	t.rules = *cmp.Or(pg.rules, &t.rules)
+	for i := range pg.events {
+		t.rules = *cmp.Or(pg.events[i].Rules, &t.rules)
+	}
+	if !c.followsTerms() || len(pg.msgs) == 0 && (!c.mirror || c.follow != nil) {
+		return nil
+	}
+	if err := c.askForRules(pg); err != nil {
+		return err
+	}
+	if next := (stream.Origin{Rules: t.rules, CatchUp: c.catchUp.through}); next != t.proposed || !t.recorded {
+		t.proposed, t.recorded = next, true
+		c.buf = stream.EncodeOrigin(c.key, next)
+		c.offer(c.prev)
+	}
+	return nil
+}
+
+// askForRules reads the configuration of an origin that reports no rules, if a page has a message that needs them.
+func (c *copier) askForRules(pg *page) error {
+	t := &c.terms
+	timed := func(m storage.Message) bool { return c.impliedDeadline(&m) != 0 }
+	if !c.mirror || c.originReportsTerms() || time.Now().Before(t.nextAsk) || !slices.ContainsFunc(pg.msgs, timed) {
+		return nil
+	}
+	if err := c.detach(waitConsumer); err != nil {
+		return err
+	}
+	t.nextAsk = time.Now().Add(pollMax)
+	if info := c.pruner.originInfo(); info != nil {
+		t.rules = api.RulesOf(&info.Config)
+	} else {
+		t.nextAsk = time.Now().Add(pollBlind) // The request may be denied, and then delays the copy each time.
+	}
+	return nil
+}
+
+func (c *copier) impliedDeadline(m *storage.Message) int64 {
+	var history *api.History
+	if c.origin != nil {
+		history = c.origin.History
+	}
+	return stream.ImpliedDeadline(m, history)
+}
+
+// deadlineOf returns the deadline that a message has in a mirror's origin. If timed is false, the mirror's own settings
+// decide.
+func (c *copier) deadlineOf(m *storage.Message) (expires int64, timed bool) {
+	switch {
+	case m.Expires == 0 && !header.Has(m.Header, header.TTL), !c.followsTerms():
+		return 0, false
+	case c.originReportsTerms():
+		return m.Expires, true
+	case c.terms.rules.KeyTTLs:
+		expires = c.impliedDeadline(m)
+	}
+	return expires, expires != 0
+}
