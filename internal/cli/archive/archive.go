@@ -154,22 +154,33 @@ func unpack(value []byte) (Tree, error) {
 	}
 }
 
-// decompress returns the tar in a value, after it has verified the checksum.
+// Gzipped reports whether a value starts as an archive does. It is much cheaper than a failed Unpack.
+func Gzipped(value []byte) bool { return bytes.HasPrefix(value, []byte{0x1f, 0x8b}) }
+
+// decompress returns the tar in a value, after it has verified the checksums. Like gzip, it joins consecutive members,
+// and ignores zeros after the last: bsdtar pads its output to a whole block.
 func decompress(value []byte) ([]byte, error) {
-	r, err := gzip.NewReader(bytes.NewReader(value))
-	if err != nil {
+	if !Gzipped(value) {
 		return nil, errors.New("it is not gzipped")
 	}
-	data, err := io.ReadAll(io.LimitReader(r, tarBytesMax+1))
-	switch {
-	case err != nil:
-		return nil, err
-	case len(data) > tarBytesMax:
-		return nil, ErrTooLarge
-	case !bytes.HasSuffix(data, make([]byte, 1024)): // Package tar accepts a stream that ends between two entries.
+	var data bytes.Buffer
+	var member gzip.Reader
+	for rest := bytes.NewBuffer(value); len(bytes.TrimLeft(rest.Bytes(), "\x00")) > 0; {
+		if err := member.Reset(rest); err != nil {
+			return nil, err
+		}
+		member.Multistream(false)
+		if _, err := data.ReadFrom(io.LimitReader(&member, int64(tarBytesMax+1-data.Len()))); err != nil {
+			return nil, err
+		}
+		if data.Len() > tarBytesMax {
+			return nil, ErrTooLarge
+		}
+	}
+	if !bytes.HasSuffix(data.Bytes(), make([]byte, 1024)) { // Package tar accepts a stream that ends between two entries.
 		return nil, errors.New("it does not contain a complete tar")
 	}
-	return data, nil
+	return data.Bytes(), nil
 }
 
 // builder collects a tree. Directories and archives both pass through it, so hosts accept whatever can be stored.

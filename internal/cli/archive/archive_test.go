@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -102,29 +103,36 @@ func TestUnpackRefusesBadArchives(t *testing.T) {
 		many = append(many, tar.Header{Name: fmt.Sprint(i, strings.Repeat("/d", 9))})
 	}
 	good := tarOf(tar.Header{Name: "a", Size: 3})
+	for _, padding := range []int{0, 1, 9, 10240} { // As bsdtar adds it.
+		if tree, err := Unpack(slices.Concat(zipped(good[:100]), zipped(good[100:]), make([]byte, padding))); err != nil || tree.Files() != 1 {
+			t.Errorf("two members and %d zeros: %v", padding, err)
+		}
+	}
 	corrupt := zipped(good)
 	corrupt[len(corrupt)-6] ^= 1
 	for name, value := range map[string][]byte{
-		"empty":          nil,
-		"text":           []byte("groups: []"),
-		"no tar":         zipped(nil),
-		"cut tar":        zipped(good[:1024]),
-		"cut gzip":       zipped(good)[:40],
-		"checksum":       corrupt,
-		"two tars":       zipped(append(good, good...)),
-		"parent":         zipped(tarOf(tar.Header{Name: "a/../../b"})),
-		"absolute":       zipped(tarOf(tar.Header{Name: "/b"})),
-		"root as a file": zipped(tarOf(tar.Header{Name: "."})),
-		"symbolic link":  zipped(tarOf(tar.Header{Name: "a", Typeflag: tar.TypeSymlink, Linkname: ".."})),
-		"hard link":      zipped(tarOf(tar.Header{Name: "a", Typeflag: tar.TypeLink, Linkname: "../b"})),
-		"pipe":           zipped(tarOf(tar.Header{Name: "a", Typeflag: tar.TypeFifo})),
-		"duplicate":      zipped(tarOf(tar.Header{Name: "a"}, tar.Header{Name: "./a"})),
-		"below a file":   zipped(tarOf(tar.Header{Name: "a"}, tar.Header{Name: "a/b"})),
-		"long name":      zipped(tarOf(tar.Header{Name: strings.Repeat("a/", 600) + "a"})),
-		"long element":   zipped(tarOf(tar.Header{Name: strings.Repeat("a", 256) + "/a"})),
-		"many parents":   zipped(tarOf(many...)),
-		"large file":     zipped(tarOf(tar.Header{Name: "a", Size: BytesMax + 1})),
-		"endless":        bytes.Repeat(zipped(make([]byte, 1<<20)), 2000),
+		"empty":           nil,
+		"text":            []byte("groups: []"),
+		"no tar":          zipped(nil),
+		"cut tar":         zipped(good[:1024]),
+		"cut gzip":        zipped(good)[:40],
+		"checksum":        corrupt,
+		"padded, corrupt": slices.Concat(corrupt, make([]byte, 100)),
+		"after padding":   slices.Concat(zipped(good), make([]byte, 100), zipped(good)),
+		"two tars":        zipped(append(good, good...)),
+		"parent":          zipped(tarOf(tar.Header{Name: "a/../../b"})),
+		"absolute":        zipped(tarOf(tar.Header{Name: "/b"})),
+		"root as a file":  zipped(tarOf(tar.Header{Name: "."})),
+		"symbolic link":   zipped(tarOf(tar.Header{Name: "a", Typeflag: tar.TypeSymlink, Linkname: ".."})),
+		"hard link":       zipped(tarOf(tar.Header{Name: "a", Typeflag: tar.TypeLink, Linkname: "../b"})),
+		"pipe":            zipped(tarOf(tar.Header{Name: "a", Typeflag: tar.TypeFifo})),
+		"duplicate":       zipped(tarOf(tar.Header{Name: "a"}, tar.Header{Name: "./a"})),
+		"below a file":    zipped(tarOf(tar.Header{Name: "a"}, tar.Header{Name: "a/b"})),
+		"long name":       zipped(tarOf(tar.Header{Name: strings.Repeat("a/", 600) + "a"})),
+		"long element":    zipped(tarOf(tar.Header{Name: strings.Repeat("a", 256) + "/a"})),
+		"many parents":    zipped(tarOf(many...)),
+		"large file":      zipped(tarOf(tar.Header{Name: "a", Size: BytesMax + 1})),
+		"endless":         bytes.Repeat(zipped(make([]byte, 1<<20)), 2000),
 	} {
 		if _, err := Unpack(value); !errors.Is(err, ErrInvalid) {
 			t.Errorf("%s: %v", name, err)

@@ -2,12 +2,14 @@ package archive
 
 import (
 	"errors"
+	"fmt"
 	"path"
-	"slices"
+	"regexp"
 	"strings"
+	"unicode/utf8"
 )
 
-// Pattern selects entries as a line of .gitignore does, except that it cannot be negated.
+// Pattern selects entries as a line of .gitignore does, except that it cannot be negated, and is never a comment.
 type Pattern struct {
 	elements []string // from the root; ** stands for any number of them
 	dirsOnly bool
@@ -15,20 +17,99 @@ type Pattern struct {
 
 // ParsePattern reads a pattern. One without a slash, except at its end, matches at any depth.
 func ParsePattern(text string) (Pattern, error) {
-	rest, dirsOnly := strings.CutSuffix(text, "/")
+	line := trimLine(text)
+	if strings.Contains(line, "\n") {
+		return Pattern{}, errors.New("a pattern is one line: repeat the flag for each")
+	}
+	rest, dirsOnly := strings.CutSuffix(line, "/")
 	if !strings.Contains(rest, "/") {
 		rest = "**/" + rest
 	}
-	rest = strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(rest, "./"), "/"), "[!", "[^")
-	p := Pattern{strings.Split(rest, "/"), dirsOnly}
-	invalid := func(element string) bool {
-		_, err := path.Match(element, "")
-		return err != nil || element == "" || element == "." || element == ".."
-	}
-	if strings.HasPrefix(text, "!") || slices.ContainsFunc(p.elements, invalid) {
-		return p, errors.New("use a name or a path inside the directory, such as .env, '*.key' or tls/private")
+	p := Pattern{dirsOnly: dirsOnly}
+	for element := range strings.SplitSeq(strings.TrimPrefix(strings.TrimPrefix(rest, "./"), "/"), "/") {
+		glob, err := translate(element)
+		if err != nil {
+			return Pattern{}, err
+		}
+		if _, err := path.Match(glob, ""); err != nil || glob == "" || glob == "." || glob == ".." || strings.HasPrefix(text, "!") {
+			return Pattern{}, errors.New("use a name or a path inside the directory, such as .env, '*.key' or tls/private")
+		}
+		p.elements = append(p.elements, glob)
 	}
 	return p, nil
+}
+
+// trimLine removes a line ending, and the trailing spaces that no backslash quotes.
+func trimLine(text string) string {
+	text = strings.TrimRight(text, "\r\n")
+	line := strings.TrimRight(text, " ")
+	if backslashes := len(line) - len(strings.TrimRight(line, `\`)); backslashes%2 == 1 && line != text {
+		return line + " "
+	}
+	return line
+}
+
+// translate rewrites one element of a pattern for path.Match, whose bracket expressions differ from git's.
+func translate(element string) (glob string, err error) {
+	if len(element) > 1 && strings.Trim(element, "*") == "" {
+		return "**", nil
+	}
+	for element != "" && err == nil {
+		part, rest := cutCharacter(element)
+		if part == "[" {
+			part, rest, err = cutBracket(rest)
+		}
+		glob, element = glob+part, rest
+	}
+	return glob, err
+}
+
+// cutCharacter splits off the first character, with the backslash that may quote it.
+func cutCharacter(text string) (character, rest string) {
+	rest = strings.TrimPrefix(text, `\`)
+	_, size := utf8.DecodeRuneInString(rest)
+	return text[:len(text)-len(rest)+size], rest[size:]
+}
+
+var (
+	className = regexp.MustCompile(`^\[:([^]]*):]`)
+
+	// classes are the POSIX character classes, as ranges for path.Match.
+	classes = map[string]string{
+		"alnum": "0-9A-Za-z", "alpha": "A-Za-z", "blank": " \t", "cntrl": "\x00-\x1f\x7f", "digit": "0-9", "graph": "!-~",
+		"lower": "a-z", "print": " -~", "punct": "!-/:-@[-`{-~", "space": " \t\n\r", "upper": "A-Z", "xdigit": "0-9A-Fa-f",
+	}
+)
+
+// cutBracket translates the bracket expression whose [ precedes text. It quotes every member, because git takes a
+// leading ] and a - outside a range literally.
+func cutBracket(text string) (glob, rest string, _ error) {
+	member := func() (character string) {
+		character, text = cutCharacter(text)
+		return `\` + strings.TrimPrefix(character, `\`)
+	}
+	opening := "["
+	if strings.HasPrefix(text, "!") || strings.HasPrefix(text, "^") {
+		opening, text = "[^", text[1:]
+	}
+	for text != "" {
+		switch class := className.FindStringSubmatch(text); {
+		case text[0] == ']' && glob != "":
+			return opening + glob + "]", text[1:], nil
+		case class != nil && classes[class[1]] == "":
+			return "", "", fmt.Errorf("unknown character class %s: use one such as [:digit:] or [:alpha:]", class[0])
+		case class != nil:
+			glob, text = glob+classes[class[1]], text[len(class[0]):]
+		default:
+			low := member()
+			glob += low
+			if len(text) > 1 && text[0] == '-' && text[1] != ']' {
+				text = text[1:]
+				glob += "-" + max(low, member()) // In git, a reversed range matches its first character.
+			}
+		}
+	}
+	return "", "", errors.New(`a [ is not closed within its name: write \[ for the character itself`)
 }
 
 func (p Pattern) matches(name string, dir bool) bool {
