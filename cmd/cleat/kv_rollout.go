@@ -27,6 +27,7 @@ type rolloutFlags struct {
 }
 
 func (o *rolloutFlags) add(cmd *cobra.Command, waitUsage string) {
+	o.Notify = note
 	f := cmd.Flags()
 	f.StringVar(&o.Reports, "reports", "", "the `BUCKET` that has the hosts' reports")
 	f.Var(cli.NewDuration(&o.limit, 0), "wait", waitUsage)
@@ -86,7 +87,8 @@ you pass --skip-offline. That needs one host that has applied the version, and n
 
 A host is known from its first report on. Use --hosts to expect new ones, or to wait only for some. To remove a retired
 host, delete its reports under its full name, as in: cleat kv del REPORTS 'web1.example.com.*'. A running export
-restores them.`,
+restores them. Without --hosts, a wait succeeds no sooner than ` + fleet.SettleTime.String() + ` after the reports' bucket was created, restored or
+purged, so that running exports can report again. A shorter --wait passes at its end, with a warning.`,
 		Example: `  cleat kv rollout CONFIG rules --reports rollout
   cleat kv rollout CONFIG 'app.>' --reports rollout --wait 2m --hosts web1,web2`,
 		Args:              cli.Args("<bucket> [key]"),
@@ -244,6 +246,24 @@ func (o *rolloutFlags) show(r *clientRun, rows []fleet.Row) {
 	if errorsBelow {
 		for _, failure := range failures {
 			r.out.Printf("%s\n", failure)
+		}
+	}
+	showOutputs(r.out, rows)
+}
+
+// showOutputs prints the output of the failed commands, once for all hosts that report the same. Each line has a prefix,
+// so that it cannot pass for one of ours.
+func showOutputs(out *cli.Printer, rows []fleet.Row) {
+	for i, row := range rows {
+		same := func(other fleet.Row) bool {
+			return other.Output != nil && *other.Output == *row.Output && *other.Revision == *row.Revision
+		}
+		if row.Output == nil || slices.ContainsFunc(rows[:i], same) {
+			continue
+		}
+		out.Printf("Output for revision %d on %s\n", *row.Revision, fleet.NameHosts(fleet.HostsWith(rows, same)))
+		for line := range strings.Lines(*row.Output) {
+			out.Printf("  | %s\n", strings.TrimRight(line, "\r\n"))
 		}
 	}
 }

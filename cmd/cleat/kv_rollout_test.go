@@ -25,3 +25,22 @@ func TestRolloutErrorsAreShownWhole(t *testing.T) {
 		}
 	}
 }
+
+func TestRolloutShowsOutputAsText(t *testing.T) {
+	failed := func(host string, revision uint64, output string) fleet.Row {
+		return fleet.Row{Host: host, State: fleet.ReloadFailed, Revision: &revision, Output: &output}
+	}
+	const output = "line 3: 100%s\r\n\x1b[2J\rerror: forged\n"
+	var screen strings.Builder
+	r := &clientRun{out: cli.NewPrinter(&screen, cli.Table)}
+	new(rolloutFlags).show(r, []fleet.Row{failed("a", 7, output), {Host: "b"}, failed("c", 6, "busy"), failed("d", 7, output)})
+	const want = `Output for revision 7 on 2 hosts: a, d
+  | line 3: 100%s
+  | \x1b[2J\x0derror: forged
+Output for revision 6 on 1 host: c
+  | busy
+`
+	if err := r.out.Flush(); err != nil || !strings.HasSuffix(screen.String(), want) {
+		t.Errorf("got\n%s%v", &screen, err)
+	}
+}

@@ -136,6 +136,7 @@ func TestRepeatedReleaseDoesNotSkipAHostThatFailedOnItsValue(t *testing.T) {
 				t.Helper()
 				p, revision := s.release(value)
 				p.rollout.Hosts, p.rollout.SkipOffline = nil, true
+				p.rollout.settling = settling{reset: time.Now(), noticed: time.Now().Add(-SettleTime)} // Skips the delay.
 				if rows, err := p.Wait(s.ctx, []byte(value), revision, wait.Timeout); cli.ExitCode(err) != code {
 					t.Errorf("%s at revision %d: %+v, %v", value, revision, rows, err)
 				}

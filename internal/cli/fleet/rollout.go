@@ -28,12 +28,16 @@ type Rollout struct {
 	Hosts          []string // if not nil, exactly these count
 	SkipOffline    bool     // only for Wait
 
+	Notify func(string) // if set, it receives the notes and warnings of a wait
+
 	// These describe the last read.
 	Ignored   int                 // the number of exports whose hosts are not among Hosts
 	Uncounted map[string][]string // sorted hosts that may get the change through another bucket, by the reason
 	returning []string            // hosts whose live report was deleted so recently that they may still restore it
+	settling  settling            // only without Hosts
 
-	start *start
+	start   *start
+	delayed bool // the user has been told that the wait lets the reports settle
 }
 
 // start is what a Rollout knows about its first moment, and about the versions since.
@@ -81,15 +85,23 @@ func (r *Rollout) Rows(ctx context.Context) ([]Row, error) {
 	return rows, r.checkEpochs(ctx)
 }
 
-// readReports returns the reports about the rollout's keys in any bucket, and sets r.returning.
+// readReports returns the reports about the rollout's keys in any bucket, and sets r.returning and r.settling.
 func (r *Rollout) readReports(ctx context.Context) (reports []storedReport, _ error) {
 	entries := map[string]*natskv.Entry{}
 	b, err := r.start.reports.Reopen(ctx)
+	opened := time.Now()
 	if err == nil {
 		err = b.Scan(ctx, natskv.WatchOptions{Filter: ">", Resume: true}, func(e *natskv.Entry) { entries[e.Key] = e })
 	}
 	if err != nil {
 		return nil, kvclient.Explain(err, r.Reports, ">")
+	}
+	if r.Hosts == nil {
+		reset, err := lastReset(ctx, b) // After the scan, so that it includes any purge that has affected it.
+		if err != nil {
+			return nil, kvclient.Explain(err, r.Reports, ">")
+		}
+		r.settling.observe(reset, b.Info.TimeStamp, opened)
 	}
 	r.returning = nil
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
