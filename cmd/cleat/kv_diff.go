@@ -2,10 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -200,7 +202,11 @@ func (o *diffOptions) compare(ctx context.Context, r *clientRun, bucket string) 
 		before, after, err = o.sidesOfFile(ctx, r, bucket, before)
 	} else {
 		otherName, buckets = o.other, append(buckets, o.other)
+		namesake := entries[o.other]
 		entries, err = r.Entries(ctx, o.other, o.pattern, false)
+		if err != nil && (kvclient.BucketMissing(err) || !kv.ValidBucket(o.other)) && kv.ValidPattern(o.other) {
+			return 0, o.adviseKey(ctx, r, bucket, namesake, err)
+		}
 		after = kvclient.Values(entries)
 	}
 	if err != nil {
@@ -213,6 +219,22 @@ func (o *diffOptions) compare(ctx context.Context, r *clientRun, bucket string) 
 		delete(after, key)
 	}
 	return showDiff(r.out, name, before, otherName, after)
+}
+
+// adviseKey replaces the hints of an error about the second bucket, because other commands take a key in that place.
+// namesake is the first bucket's key of that name, or nil.
+func (o *diffOptions) adviseKey(ctx context.Context, r *clientRun, bucket string, namesake jetstream.KeyValueEntry, err error) error {
+	at := "10m ago"
+	if o.at.Given() {
+		at = o.at.String()
+	} else if namesake != nil {
+		at = fmt.Sprint(namesake.Revision() - 1)
+	}
+	hints := []string{"the second argument is a bucket; to compare a key with its past: cleat kv diff " + cli.Words(bucket, "--key", o.other, "--at", at)}
+	if near := r.SimilarBucket(ctx, o.other); near != "" && near != bucket {
+		hints = slices.Insert(hints, 0, "did you mean "+near+"?")
+	}
+	return &cli.Error{Code: cli.ExitCode(err), Err: errors.New(err.Error()), Hints: hints}
 }
 
 func (o *diffOptions) sidesOfFile(ctx context.Context, r *clientRun, bucket string, stored keyfile.Keys) (before, after keyfile.Keys, err error) {

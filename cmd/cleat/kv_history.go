@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/cli/kvdiff"
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/sys/escape"
 )
@@ -21,7 +22,7 @@ func (k *kvCommand) historyCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "history <bucket> <key>",
 		Short: "Show the history of a key",
-		Long: `Shows the revisions of a key, oldest first.
+		Long: `Shows the revisions of a key, oldest first. For a directory, the table names the files that each revision changed.
 
 The table includes the revisions in the bucket's retention window. The formats of -o include them only with --retained.`,
 		Example:           `  cleat kv history CONFIG db.host`,
@@ -86,8 +87,9 @@ func (r *clientRun) showHistory(ctx context.Context, b *natskv.Bucket, key strin
 		headers = append(headers, "Writer", "Message")
 	}
 	t := r.style.NewTable(fmt.Sprintf("History for %s > %s", b.Name, key), headers...)
+	var directories kvdiff.Directories
 	for _, e := range history {
-		row := []any{e.Key(), e.Revision(), operation(e), cli.Time(e.Created()), cli.Comma(len(e.Value())), r.excerpt(e)}
+		row := []any{e.Key(), e.Revision(), operation(e), cli.Time(e.Created()), cli.Comma(len(e.Value())), r.excerpt(e, &directories)}
 		if a := e.(*kvclient.Entry); audited {
 			row = append(row, writerText(a.Writer), a.Message)
 		}
@@ -97,8 +99,11 @@ func (r *clientRun) showHistory(ctx context.Context, b *natskv.Bucket, key strin
 	return nil
 }
 
-// excerpt shortens a value to one line.
-func (r *clientRun) excerpt(e jetstream.KeyValueEntry) string {
+// excerpt shortens a value to one line, or describes a directory.
+func (r *clientRun) excerpt(e jetstream.KeyValueEntry, directories *kvdiff.Directories) string {
+	if files := directories.Describe(e.Key(), e.Revision(), e.Value()); files != nil {
+		return r.filesCell(files)
+	}
 	return escape.Line(cli.Abbreviate(r.style.Display(e.Value())))
 }
 
@@ -153,7 +158,7 @@ func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uin
 		note(fmt.Sprintf("warning: revision %d had a TTL of %s, which revert does not restore", revision, old.TTL))
 	}
 	if !force {
-		r.out.Printf("Revision: %d\n\n%s\n\n", old.Revision(), r.excerpt(old))
+		fmt.Fprintf(r.out, "Revision: %d\n\n%s\n\n", old.Revision(), r.excerpt(old, new(kvdiff.Directories)))
 	}
 	if err := r.confirm(ctx, force, "Really revert to revision "+strconv.FormatUint(revision, 10), ""); err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/cli/kvdiff"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
@@ -31,15 +32,16 @@ type logRecord struct {
 	Erased    bool        `json:"erased"` // a purge has erased the value and the writer
 }
 
-// logRow is a change with its transaction, which only the table shows.
+// logRow is a change with its transaction and files, which only the table shows.
 type logRow struct {
 	logRecord
-	txn api.RevisionRange
-	gap api.RevisionRange // if not zero, the row stands for revisions that may be missing
+	files []string
+	txn   api.RevisionRange
+	gap   api.RevisionRange // if not zero, the row stands for revisions that may be missing
 }
 
 func newLogCommand(k *kvCommand) *cobra.Command {
-	o := kvclient.ChangeOptions{Retained: true, NoValues: true}
+	o := kvclient.ChangeOptions{Retained: true}
 	var limit int
 	var source backupSource
 	cmd := &cobra.Command{
@@ -47,6 +49,9 @@ func newLogCommand(k *kvCommand) *cobra.Command {
 		Short: "List the changes to a bucket, with revision, time and writer",
 		Long: `Lists the changes to the keys of a bucket, oldest first. To undo a change and all later ones, pass its revision to
 rollback --before. Changes that were made together share a range of revisions in the column Transaction.
+
+For a directory, the table names the files that each revision changed. That reads the values, so a bucket of more than
+` + cli.Bytes(kvclient.ValuedBytesMax) + ` shows them only for a single key, or with a --limit of at most ` + cli.Comma(kvclient.ValuedChangesMax) + `.
 
 A GAP row marks revisions that the bucket no longer has, and --from-backup lists them from a backup. Stream purges and
 edits of the settings have no revision. With -o, both kinds of rows are printed on standard error.
@@ -80,6 +85,13 @@ func (r *clientRun) log(ctx context.Context, bucket, filter string, o kvclient.C
 	var cutoff time.Time
 	out := logOutput{r: r, bucket: bucket, filter: filter, list: cli.NewListWriter[logRecord](r.out), limit: limit}
 	o.OnCutoff, o.OnGap = func(start time.Time) { cutoff = start }, out.addGap
+	o.NoValues = r.out.Structured() || !kvclient.AffordsValues(b, filter, limit)
+	if source.location == "" && (limit > 0 || o.Since.Given()) {
+		out.directories.Earlier = func(key string, revision uint64) []byte {
+			value, _ := r.ValueBefore(ctx, b, key, revision) // After a failure, the row lists all files.
+			return value
+		}
+	}
 	if out.events, err = o.Events(ctx, b, filter); err != nil {
 		note("warning: stream purges and edits are not listed: " + err.Error())
 	}
@@ -118,6 +130,8 @@ type logOutput struct {
 	first  time.Time // of the first change
 	from   uint64    // its revision
 
+	directories kvdiff.Directories
+
 	events []api.BucketEvent // not yet listed
 	limit  int               // of the changes; 0 for none
 	listed int
@@ -135,7 +149,7 @@ func (o *logOutput) add(e *kvclient.Entry) error {
 	}
 	o.addEvents(e.Revision())
 	c := logRecord{o.bucket, e.Key(), e.Revision(), operation(e), e.Created().UTC(), e.Writer, e.Message, e.Erased}
-	o.part = append(o.part, logRow{logRecord: c, txn: e.Transaction})
+	o.part = append(o.part, logRow{logRecord: c, txn: e.Transaction, files: o.directories.Describe(e.Key(), e.Revision(), e.Value())})
 	continues := e.Transaction.From != 0 && e.Transaction.To == 0 // A transaction stays in one table.
 	if len(o.part) < logPartMax || continues && len(o.part) < logPartMax+api.TransactionWritesMax {
 		return nil
@@ -195,11 +209,17 @@ func (o *logOutput) flush() error {
 		return o.list.Write(project(slices.DeleteFunc(part, logRow.isEvent), func(c logRow) logRecord { return c.logRecord }))
 	}
 	transactions := transactionLabels(part)
-	t := o.r.style.NewTable("Changes to "+o.bucket, "Revision", "Time", "Op", "Key", "Writer", "Message", "Transaction")
-	t.SetColumnConfigs([]table.ColumnConfig{{Number: 1, Align: text.AlignRight}, {Number: 7, Hidden: cmp.Or(transactions...) == ""}})
+	filesBelowKey := o.r.style.Terminal // It would cut off another column.
+	filesColumn := !filesBelowKey && slices.ContainsFunc(part, func(c logRow) bool { return c.files != nil })
+	t := o.r.style.NewTable("Changes to "+o.bucket, "Revision", "Time", "Op", "Key", "Writer", "Message", "Transaction", "Files")
+	t.SetColumnConfigs([]table.ColumnConfig{{Number: 1, Align: text.AlignRight}, {Number: 7, Hidden: cmp.Or(transactions...) == ""},
+		{Number: 8, Hidden: !filesColumn}})
 	for i, c := range part {
 		if c.Erased {
 			c.Operation += " (erased)"
+		}
+		if filesBelowKey && c.files != nil {
+			c.Key += "\n  " + strings.Join(c.files, "\n  ")
 		}
 		row := []any{c.Revision, cli.Time(c.Created), c.Operation, c.Key, writerText(c.Writer), c.Message, transactions[i]}
 		if c.isEvent() {
@@ -207,7 +227,7 @@ func (o *logOutput) flush() error {
 		} else if c.gap.From != 0 {
 			row = []any{c.gap, "", c.Operation, "", "", c.Message, ""}
 		}
-		t.AppendRow(row)
+		t.AppendRow(append(row, o.r.filesCell(c.files)))
 	}
 	cli.Render(o.r.out, t)
 	return o.r.out.Flush()

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/archive"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 )
@@ -26,7 +27,7 @@ func (k *kvCommand) getCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get <bucket> <key> [key...]",
 		Short: "Get the value of one or more keys",
-		Long: `Gets the value of a key, or the values of several keys from one consistent view.
+		Long: `Gets the value of a key, or the values of several keys from one consistent view. For a directory, it lists the files.
 
 With --revision and one key, it shows the value that this revision wrote. With several keys, it shows their values
 when the bucket was at this revision. The revision must be in the history or in the retention window.`,
@@ -106,6 +107,10 @@ func (r *clientRun) get(ctx context.Context, bucket, key string, revision uint64
 
 func (r *clientRun) showEntry(e jetstream.KeyValueEntry) {
 	r.out.Printf("%s > %s revision: %d created @ %s\n\n", e.Bucket(), e.Key(), e.Revision(), cli.Time(e.Created()))
+	if tree, err := archive.Unpack(e.Value()); err == nil {
+		r.showDirectory(e, tree)
+		return
+	}
 	shown, limit := r.style.Display(e.Value()), 120
 	if r.style.Terminal && r.style.IsText(e.Value()) {
 		limit = 4096

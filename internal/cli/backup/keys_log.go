@@ -14,7 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Changes is like kvclient.Client.Changes, but lists the revisions that the backups have of q.Live, without their values.
+// Changes is like kvclient.Client.Changes, but lists the revisions that the backups have of q.Live.
 // The query must select no moment.
 func (s *Store) Changes(ctx context.Context, session *cli.Session, q KeysQuery, o kvclient.ChangeOptions, fn func(*kvclient.Entry) error) error {
 	ends, err := s.allSegments(ctx, q, liveOwner(ctx, session))
@@ -22,7 +22,7 @@ func (s *Store) Changes(ctx context.Context, session *cli.Session, q KeysQuery, 
 		return explainDamage(err)
 	}
 	from, since := o.Start(q.Live)
-	l := &changeList{query: &q, gaps: kvclient.Gaps{Report: o.OnGap, History: q.Live.History}, since: since, emit: fn,
+	l := &changeList{query: &q, gaps: kvclient.Gaps{Report: o.OnGap, History: q.Live.History}, since: since, emit: fn, values: !o.NoValues,
 		next: max(from, q.Live.Info.Config.FirstSeq, 1)}
 	for _, p := range ends {
 		if err := s.listSegment(ctx, l, p); err != nil {
@@ -58,6 +58,8 @@ type changeList struct {
 	gaps  kvclient.Gaps
 	emit  func(*kvclient.Entry) error
 	next  uint64 // the revisions before it were listed, reported as missing, or not asked for
+
+	values bool
 }
 
 func (l *changeList) missUpTo(revision uint64) {
@@ -124,6 +126,10 @@ func (l *changeList) visit(f *file, last uint64) func(*storage.Message) error {
 		}
 		l.gaps.Reach(m.Seq)
 		blank := slices.ContainsFunc(f.Erased, func(e erased) bool { return e.Seqs.First() == m.Seq })
-		return l.emit(kvclient.SavedEntry(bucket, key, m.Seq, created, m.Header, blank))
+		var value []byte
+		if l.values && !blank {
+			value = slices.Clone(m.Data)
+		}
+		return l.emit(kvclient.SavedEntry(bucket, key, m.Seq, created, m.Header, value, blank))
 	}
 }

@@ -64,11 +64,11 @@ func newEntry(bucket string, e *natskv.Entry) *Entry {
 		TTL: e.Header.Get(jetstream.MsgTTLHeader), Leased: leased, Transaction: txn, bucket: bucket, entry: *e}
 }
 
-// SavedEntry returns the entry of a message in a backup, without its value.
-func SavedEntry(bucket, key string, revision uint64, created time.Time, block []byte, erased bool) *Entry {
+// SavedEntry returns the entry of a message in a backup.
+func SavedEntry(bucket, key string, revision uint64, created time.Time, block, value []byte, erased bool) *Entry {
 	op := kv.OperationOf(block)
 	return pastEntry(bucket, &api.PastEntry{Key: key, Revision: revision, Created: created, Deleted: op != kv.Put, Purge: op == kv.Purge,
-		Erased: erased, Writer: api.ParseWriter(string(header.Get(block, api.HeaderWriter))),
+		Value: value, Erased: erased, Writer: api.ParseWriter(string(header.Get(block, api.HeaderWriter))),
 		Message: strings.TrimSpace(string(header.Get(block, api.HeaderMessage))), Transaction: api.BatchRangeOf(revision, block)})
 }
 
