@@ -7,10 +7,20 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // A server of an older format would ignore the step, and its retention window would diverge.
 func TestWindowStepWaitsForItsFormat(t *testing.T) {
+	testWaitsForFormat(t, meta.FormatShortSteps, (*stream.Stream).NeedsWindowStep)
+}
+
+func TestKeyEndWaitsForItsFormat(t *testing.T) {
+	testWaitsForFormat(t, meta.FormatKeyEnd, func(m *stream.Stream) bool { return m.KeyEndFrom() == 0 })
+}
+
+// testWaitsForFormat checks that old and new buckets get a rule with its format, and not before.
+func testWaitsForFormat(t *testing.T, format int, lacksRule func(*stream.Stream) bool) {
 	synctest.Test(t, func(t *testing.T) {
 		c := prepareTrio(t, 3)
 		c.more = holdFormat
@@ -35,15 +45,15 @@ func TestWindowStepWaitsForItsFormat(t *testing.T) {
 			t.Helper()
 			time.Sleep(time.Minute)
 			for _, server := range c.servers {
-				if got := waitStream(t, server, name).Machine().NeedsWindowStep(); got != lacks {
-					t.Fatalf("%s on %s lacks a step: %t, want %t", name, server.ServerName(), got, lacks)
+				if got := lacksRule(waitStream(t, server, name).Machine()); got != lacks {
+					t.Fatalf("%s on %s lacks the rule: %t, want %t", name, server.ServerName(), got, lacks)
 				}
 			}
 		}
-		raise(meta.FormatShortSteps - 1)
+		raise(format - 1)
 		add("old")
 		expect("KV_old", true)
-		raise(meta.FormatShortSteps)
+		raise(format)
 		expect("KV_old", false)
 		add("new")
 		expect("KV_new", false)

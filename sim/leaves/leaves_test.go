@@ -37,16 +37,7 @@ func (w *world) run() {
 		delay := time.Duration(5+w.random.IntN(150)) * time.Millisecond // Unequal paths expose reordering.
 		w.eachLink([]*server{e}, func(l *simnet.Link) { l.Rate, l.Delay, l.Jitter, l.Loss = rate, delay, delay/4, 0.005 })
 	}
-	for _, s := range w.servers() {
-		s.start()
-	}
-	defer func() {
-		for _, s := range w.servers() {
-			s.kill(false)
-		}
-		w.running.Wait()
-		time.Sleep(time.Minute) // Lets the remaining timers fire before the bubble ends.
-	}()
+	defer w.startAll()()
 	w.hub.createBuckets()
 	w.edge.createBuckets()
 
@@ -61,6 +52,19 @@ func (w *world) run() {
 	time.Sleep(10 * time.Second) // Lets the writes that are still in flight arrive.
 	w.hub.check(l)
 	w.edge.check(l)
+}
+
+func (w *world) startAll() (stop func()) {
+	for _, s := range w.servers() {
+		s.start()
+	}
+	return func() {
+		for _, s := range w.servers() {
+			s.kill(false)
+		}
+		w.running.Wait()
+		time.Sleep(time.Minute) // Lets the remaining timers fire before the bubble ends.
+	}
 }
 
 // createBuckets creates the site's bucket, which keeps every revision, and a mirror of the other site's.
