@@ -33,6 +33,7 @@ type placedStream struct{ s *Stream }
 
 func (p placedStream) Assignment() *meta.Stream { return p.s.Assignment() }
 func (p placedStream) LeaderSince() time.Time   { return p.s.since.Get() }
+func (p placedStream) Purging() bool            { return p.s.purging() }
 func (p placedStream) CanLead(member uint64) bool {
 	return !p.s.stateless.has(member) && p.s.c.view().MayLead(p.s.server(member))
 }

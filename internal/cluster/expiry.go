@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"sync"
 	"sync/atomic"
@@ -77,7 +78,8 @@ func (t *timed) tick() {
 // next.
 type expiry struct {
 	recording atomic.Bool   // a LogTime command is in flight
-	written   atomic.Uint64 // by clients during the last expiry command; the next one must keep pace
+	written   atomic.Uint64 // by clients during the last expiry commands; the next ones must keep pace
+	steps     atomic.Int32  // how many commands to propose together; 0 unless this server leads and has a backlog
 
 	mu      sync.Mutex
 	running bool
@@ -99,6 +101,9 @@ var errBacklog = errors.New("cluster: more messages have expired")
 
 // expiryAttemptsMax bounds the attempts to commit one expiry command; see Stream.drain.
 const expiryAttemptsMax = 3
+
+// expiryGrowth bounds the factor by which the expiry commands in flight grow in one round trip.
+const expiryGrowth = 4
 
 // nextLeader returns a channel that is closed at the next change of leader.
 func (e *expiry) nextLeader() <-chan struct{} {
@@ -146,7 +151,7 @@ func (s *Stream) ExpireKey(filter string, done func(error)) {
 	}
 	s.drain(func() error {
 		for {
-			if n, err := s.commitExpiry(stream.EncodeExpireNewest(filter)); err != nil || n < stream.ExpireMax {
+			if n, err := s.commitExpiry(stream.EncodeExpireNewest(filter), 1); err != nil || n < stream.ExpireMax {
 				return err
 			}
 		}
@@ -186,8 +191,7 @@ func (s *Stream) expireRound(length time.Duration) {
 				left = append(left, read)
 			}
 		}
-		m := s.Machine()
-		unfinished := s.leads() && (backlog || err == nil && m != nil && m.WindowDue(s.LogTime())) // No read waits for the window.
+		unfinished := s.leads() && (backlog || err == nil && s.windowDue()) // No read waits for the window.
 		e.mu.Lock()
 		e.waiting = append(left, e.waiting...)
 		more := len(e.waiting) > 0 || unfinished
@@ -213,28 +217,46 @@ func (s *Stream) readInBacklog(read expiryRead) {
 	})
 }
 
-// expireFor commits expiry commands until none is needed. It returns errBacklog after the first that exceeds the time.
+// expireFor commits expiry commands until none is needed. It returns errBacklog once they have exceeded the time.
 func (s *Stream) expireFor(length time.Duration) error {
 	for began := time.Now(); ; {
-		limit, command := uint64(stream.ExpireMax), stream.EncodeExpire()
-		if s.c.Understands(meta.FormatSteps) {
-			limit = stream.StepSizesOf(s.Config()).Expiries
-			limit = min(limit+2*s.expiry.written.Load(), stream.ExpireMax) // A write can expire twice: as a value and as a marker.
-			command = stream.EncodeExpireSome(limit)
-		}
-		before := s.lastSeq()
-		n, err := s.commitExpiry(command)
-		if s.Config().SubjectDeleteMarkerTTL > 0 {
-			before += n
-		}
-		s.expiry.written.Store(max(s.lastSeq(), before) - before)
-		if err != nil || n < limit {
+		if more, err := s.expireSteps(); err != nil || !more {
 			return err
 		}
 		if time.Since(began) >= length {
 			return errBacklog
 		}
 	}
+}
+
+// expireSteps commits the expiry commands of one round trip, and reports whether expired messages may be left.
+func (s *Stream) expireSteps() (more bool, err error) {
+	e := &s.expiry
+	steps, limit, command := 1, uint64(stream.ExpireMax), stream.EncodeExpire()
+	if s.c.Understands(meta.FormatSteps) {
+		steps = max(int(e.steps.Swap(0)), 1)
+		pace := 2 * e.written.Load() / uint64(steps) // A write can expire twice: as a value and as a marker.
+		limit = min(stream.StepSizesOf(s.Config()).Expiries+pace, stream.ExpireMax)
+		command = stream.EncodeExpireSome(limit)
+	}
+	before, began := s.lastSeq(), time.Now()
+	n, err := s.commitExpiry(command, steps)
+	if s.Config().SubjectDeleteMarkerTTL > 0 {
+		before += n
+	}
+	e.written.Store(max(s.lastSeq(), before) - before)
+	more = n == uint64(steps)*limit
+	if err == nil && s.leads() && (more || s.windowDue()) {
+		// Growth is gradual because the size of the backlog is unknown, and each surplus step is a log entry.
+		e.steps.Store(int32(min(newStepWindow(s.roundTrip(), steps, time.Since(began)).size, expiryGrowth*steps)))
+	}
+	return more, err
+}
+
+// windowDue reports whether an expiry command would trim or erase retained revisions.
+func (s *Stream) windowDue() bool {
+	m := s.Machine()
+	return m != nil && m.WindowDue(s.LogTime())
 }
 
 func (s *Stream) lastSeq() uint64 {
@@ -299,20 +321,29 @@ func (s *Stream) drain(remove func() error, done func(error)) {
 	})
 }
 
-// commitExpiry commits an expiry command, publishes its markers, and returns its Result.Purged.
-func (s *Stream) commitExpiry(command []byte) (uint64, error) {
-	r, err := s.commit(command)
-	if err != nil {
-		return 0, err
+// commitExpiry commits an expiry command the given number of times, all in flight together. It publishes their markers,
+// and returns the sum of their Result.Purged and the first error.
+func (s *Stream) commitExpiry(command []byte, times int) (purged uint64, err error) {
+	var waits []func() (*stream.Result, error)
+	for range times {
+		waits = append(waits, s.submit(command))
 	}
-	if len(r.Republish) > 0 && s.c.opts.Republish != nil {
-		s.c.opts.Republish(s, r.Republish)
+	for _, wait := range waits {
+		r, failed := wait()
+		err = cmp.Or(err, failed)
+		if failed == nil {
+			s.republish(r)
+			purged += r.Purged
+		}
 	}
-	return r.Purged, nil
+	return purged, err
 }
 
 // commit proposes a command and waits for its result.
-func (s *Stream) commit(command []byte) (*stream.Result, error) {
+func (s *Stream) commit(command []byte) (*stream.Result, error) { return s.submit(command)() }
+
+// submit proposes a command, and returns a function that waits for its result.
+func (s *Stream) submit(command []byte) (wait func() (*stream.Result, error)) {
 	type outcome struct {
 		result *stream.Result
 		err    error
@@ -323,10 +354,12 @@ func (s *Stream) commit(command []byte) (*stream.Result, error) {
 		decided <- outcome{r, err}
 	})
 	s.Propose(command, w)
-	select {
-	case o := <-decided:
-		return o.result, o.err
-	case <-s.c.Ctx.Done():
-		return nil, ErrUnavailable
+	return func() (*stream.Result, error) {
+		select {
+		case o := <-decided:
+			return o.result, o.err
+		case <-s.c.Ctx.Done():
+			return nil, ErrUnavailable
+		}
 	}
 }

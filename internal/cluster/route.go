@@ -89,6 +89,14 @@ func (g routed) Servers() (all []uint64) {
 }
 
 func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error {
+	if g.stream != nil {
+		w = g.stream.paged(&p, w)
+	}
+	return g.propose(term, p, w)
+}
+
+// propose submits exactly one command to the local replica.
+func (g routed) propose(term uint64, p stream.Proposal, w replica.Waiter) error {
 	r := g.rep.Load()
 	if r == nil || g.stream != nil && (g.stream.unconfigured() || g.stream.HistoryDue() || !g.c.Clock.Settled()) {
 		return replica.ErrNotLeader

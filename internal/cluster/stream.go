@@ -4,6 +4,7 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
@@ -29,6 +30,7 @@ type Stream struct {
 
 	admission admission
 	branch    atomic.Pointer[dueBranch] // nil unless the local replica is marked; see lossMarks
+	purgedAt  atomic.Pointer[time.Time] // when the last page of a purge began on this server
 
 	// maint is held during background work on the engine.
 	maint sync.Mutex

@@ -104,7 +104,7 @@ func (c keysCall) page() {
 	})
 }
 
-// remove handles one batch of a delete by filter.
+// remove handles one page of a delete by filter.
 func (c keysCall) remove() {
 	var req api.DeleteKeysRequest
 	if !api.EmptyRequest(c.body) && !c.decode(&req) {
@@ -136,14 +136,12 @@ func (c keysCall) remove() {
 	})
 }
 
-// deleteCommand returns the command for one batch of a delete by filter. A batch with large markers is charged for all
-// the keys that it may delete, however few match. It is therefore made smaller until that charge leaves most of the
-// account's free quota to other writes.
+// deleteCommand returns the first step of a page, which also sets the size of the others. It is made smaller until its
+// markers fit into the account's quota.
 func (c keysCall) deleteCommand(keys *stream.Purge, header []byte) []byte {
-	const headroom = 4
 	for ; ; keys.Most /= 2 {
 		p := &stream.Proposal{Encoded: stream.EncodeDeleteKeys(keys, header)}
-		if growth := p.FilterGrowth(); growth == 0 || keys.Most == 1 || c.cs.Fits(p, headroom*int(growth)) {
+		if keys.Most == 1 || c.cs.MarkersFit(p) {
 			return p.Encoded
 		}
 	}

@@ -117,14 +117,16 @@ func TestDeleteByFilterContinues(t *testing.T) {
 		s := startServer(t, nil)
 		s.create(keyBucket("b", audited))
 		step := stream.StepSizesOf(s.cluster.Stream("$G", "KV_b").Config()).Markers
-		for i := range step + 5 {
+		const keys = stream.DeletePageKeys + 5
+		for i := range keys {
 			s.publish(fmt.Sprintf("$KV.b.k.%04d", i), "", "v")
 		}
 		time.Sleep(time.Second)
 		first := askKeys[api.DeleteKeysResponse](s, api.DeleteKeysSubject, "k.*", api.DeleteKeysRequest{Message: "why"})
 		rest := askKeys[api.DeleteKeysResponse](s, api.DeleteKeysSubject, "k.*", api.DeleteKeysRequest{After: first.Next, Revision: first.Revision})
-		if first.Keys != step || rest.Keys != 5 || rest.Next != "" {
-			t.Errorf("the steps are %+v and %+v", first, rest)
+		if first.Keys < 2*step || first.Keys > stream.DeletePageKeys || first.Next != fmt.Sprintf("k.%04d", first.Keys-1) ||
+			first.Keys+rest.Keys != keys || rest.Next != "" {
+			t.Errorf("the pages are %+v and %+v", first, rest)
 		}
 		s.restart()
 		s.wantWriter("b", "k.0000", api.Writer{Account: "$G", Via: api.ViaServer})

@@ -59,6 +59,13 @@ func TestDeletesStayNearTheQuota(t *testing.T) {
 				s.t.Errorf("the reply is %s", m.data)
 			}
 		},
+		"a message for a filter whose first step fits": func(s *server) {
+			s.create(keyBucket("b", ""))
+			s.burst(3*testQuota/len(longMessage), func(i int) (string, string, string) { return fmt.Sprint("$KV.b.k.", i), "", "v" })
+			if r := askKeys[api.DeleteKeysResponse](s, api.DeleteKeysSubject, ">", api.DeleteKeysRequest{Message: longMessage}); r.Keys == 0 || r.Next == "" {
+				s.t.Errorf("the page is %+v", r)
+			}
+		},
 		"a message for a lease": func(s *server) {
 			var id string
 			s.fillBucket(audited, func() string {

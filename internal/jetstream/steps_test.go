@@ -97,3 +97,19 @@ func TestLargeRequestsTakeSteps(t *testing.T) {
 		}
 	}
 }
+
+func TestLargePurgeBeyondTheEnd(t *testing.T) {
+	for _, engine := range []string{"", `"storage":"memory",`, `"metadata":{"cleat.storage":"rocksdb"},`} {
+		s := startServer(t, nil)
+		s.create(keyBucket("b", engine))
+		keys := 2 * stream.StepSizesOf(s.cluster.Stream("$G", "KV_b").Config()).Removals
+		for i := range keys - 1 {
+			s.account.Publish(nil, fmt.Sprint("$KV.b.", i), "", nil, []byte("v"))
+		}
+		s.ok("$KV.b.last", "v")
+		reply := s.request("$JS.API.STREAM.PURGE.KV_b", "", `{"seq":9000}`)
+		if st := s.info("KV_b").State; st.Msgs != 0 || st.FirstSeq != 9000 || st.LastSeq != 8999 || !strings.Contains(reply.data, fmt.Sprint(`"purged":`, keys)) {
+			t.Errorf("%s %v left %+v", engine, reply, st)
+		}
+	}
+}

@@ -33,6 +33,7 @@ func (r *Replica) expectsCommands(now time.Duration) bool {
 func (r *Replica) completeRound(p *pack) {
 	f, now, sync := &r.inflight, r.shard.now, r.shard.writes.sync.value()
 	f.pipeline.completed(now, p.started, sync)
+	f.fastest.Store(int64(f.pipeline.fastest.value()))
 	timed := sync > 0 // Never wait if the clock does not advance, because the deadline would never pass.
 	if !timed || f.rounds > 0 || f.pipeline.open() || sync < slowSync && soleVoter(r.conf, r.cfg.ID) {
 		f.gather.Want = 0

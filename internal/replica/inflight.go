@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -26,6 +27,7 @@ type inflight struct {
 	last        uint64           // counter of the last batch proposed
 	rounds      int              // rounds whose last batch is in flight
 	pipeline    pipeline
+	fastest     atomic.Int64  // see Replica.FastestRound
 	gather      gather.Policy // delays the next round so that more commands can join it
 	gatherUntil time.Duration // when that delay ends, on the shard's clock
 	added       int           // commands since the last round started

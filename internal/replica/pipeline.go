@@ -107,6 +107,10 @@ func (p *pipeline) completed(now, started, sync time.Duration) {
 	p.depth = int(network / p.spacing)
 }
 
+// FastestRound returns how long this replica's recent replication rounds took without queueing, or 0 before the first.
+// Any goroutine may call it.
+func (r *Replica) FastestRound() time.Duration { return time.Duration(r.inflight.fastest.Load()) }
+
 // retryAfterPause marks a replica whose next replication round must wait until pipeline.spacing has passed.
 // Shard.SendLate then tries the round again.
 func (s *Shard) retryAfterPause(r *Replica) {

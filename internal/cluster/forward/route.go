@@ -97,15 +97,24 @@ func (rt *Route) LeaderChanged() { rt.queue.flush() }
 // Close refuses the commands that are waiting for a leader, and any that would have to wait later.
 func (rt *Route) Close() { rt.queue.close() }
 
-// InTerm wraps the waiter of a command that is valid only in the current Raft term. If the local replica returns such a
+// InTerm wraps the waiter of a command that is valid only in one Raft term. If the local replica returns such a
 // command unproposed, it fails instead of being passed to the next leader.
-type InTerm struct{ replica.Waiter }
+type InTerm struct {
+	replica.Waiter
+	Term uint64 // for Route.Propose, which passes the command to no leader of a later term; 0 permits any
+}
+
+// Wrapper is a waiter that Group.Propose has put around the caller's. Requeue removes it.
+type Wrapper interface{ Unwrap() replica.Waiter }
 
 // Requeue receives the commands that the local replica did not propose; see replica.Config.Requeue. This server's own
 // commands wait for the next leader, and forwarded ones go back to the servers that sent them.
 func (rt *Route) Requeue(commands [][]byte, waiters []replica.Waiter) {
 	var own []command
 	for i, w := range waiters {
+		if wrapper, ok := w.(Wrapper); ok {
+			w = wrapper.Unwrap()
+		}
 		if s, ok := w.(*inbound); ok && !s.passed {
 			w.Done(nil, errNoLeader)
 		} else if _, ok := w.(InTerm); ok {
@@ -131,8 +140,9 @@ func (rt *Route) offer(c command) error {
 	if rt.sent.overtaken(c.order) {
 		return replica.ErrUnavailable
 	}
+	only, _ := c.waiter.(InTerm)
 	if free {
-		switch err := rt.group.Propose(anyTerm, c.Proposal, c.waiter); {
+		switch err := rt.group.Propose(only.Term, c.Proposal, c.waiter); {
 		case errors.Is(err, replica.ErrReturning):
 			return errNoLeader // Earlier commands are about to be queued.
 		case !errors.Is(err, replica.ErrNotLeader):
@@ -142,6 +152,9 @@ func (rt *Route) offer(c command) error {
 	}
 	net, l := rt.router.net, rt.leader(st)
 	w := destination{to: l.server, term: max(l.term, firstTerm)}
+	if only.Term != anyTerm && w.term > only.Term {
+		return replica.ErrUnavailable
+	}
 	if !st.Replica && (w.to == 0 || !net.Responsive(w.to)) {
 		// The last known leader may be down, or unreachable only from this server, so try another member.
 		if other := rt.memberAfter(rt.lastLeaderless.Load()); other != 0 && other != w.to {
@@ -156,6 +169,9 @@ func (rt *Route) offer(c command) error {
 
 // Leader returns the leader's server according to the local replica or a hint, or 0.
 func (rt *Route) Leader() uint64 { return rt.leader(rt.group.Status()).server }
+
+// Term returns the Raft term of Leader, or 0 if it is unknown.
+func (rt *Route) Term() uint64 { return rt.leader(rt.group.Status()).term }
 
 func (rt *Route) leader(st Status) leadership {
 	own, hint := st.leadership(), *rt.hint.Load()

@@ -293,12 +293,34 @@ func TestCommandsPassThroughAnotherMember(t *testing.T) {
 	}
 }
 
+// The sender is the old leader, the next one, another member, or a server without a replica.
+func TestCommandInTermReachesNoLaterLeader(t *testing.T) {
+	for sender := 1; sender <= 4; sender++ {
+		inWorld(t, func(w *world) {
+			term := w.term
+			propose := func(c rune) {
+				w.nodes[sender].Route.Propose(stream.Proposal{Encoded: []byte{byte(c)}}, InTerm{w.waiter(c), term})
+			}
+			propose('a')
+			w.run(time.Second)
+			w.elect(0)
+			propose('b')
+			w.elect(2)
+			propose('c')
+			w.propose(sender, "d")
+			w.run(time.Second)
+			w.expect("ad", "ad", nil)
+			w.expect("ad", "bc", replica.ErrUnavailable)
+		})
+	}
+}
+
 // Commands returned by the replica go first, except those restricted to the ended term.
 func TestRequeue(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.elect(0)
 		w.propose(1, "c")
-		w.nodes[1].Requeue([][]byte{{'a'}, {'b'}}, []replica.Waiter{InTerm{w.waiter('a')}, w.waiter('b')})
+		w.nodes[1].Requeue([][]byte{{'a'}, {'b'}}, []replica.Waiter{InTerm{Waiter: w.waiter('a')}, w.waiter('b')})
 		w.elect(2)
 		w.run(time.Second)
 		w.expect("bc", "bc", nil)

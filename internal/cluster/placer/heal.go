@@ -259,7 +259,7 @@ func (pl *Placer) balance(now time.Time) {
 // rightful is the member that is to lead in the place of this one, 0 if there is none, or not yet.
 func (pl *Placer) rightful(s Stream, now time.Time, after time.Duration) uint64 {
 	a, st := s.Assignment(), s.Status()
-	if !st.Leading || a.Plan != nil || len(a.Replicas) < 2 || a.Replicas[0].ID == st.Leader {
+	if !st.Leading || a.Plan != nil || len(a.Replicas) < 2 || a.Replicas[0].ID == st.Leader || s.Purging() {
 		return 0
 	}
 	first, led := a.Replicas[0], s.LeaderSince()

@@ -30,6 +30,8 @@ type Stream interface {
 	Status() replica.Status
 	// LeaderSince returns when the leader last changed.
 	LeaderSince() time.Time
+	// Purging reports whether a leadership transfer would interrupt a purge.
+	Purging() bool
 	// CanLead reports whether a member has the stream's state, and not only its log, and its server is fit to lead.
 	CanLead(member uint64) bool
 	// Converge makes one step of the change towards a set of voters, and reports whether the group has reached it
