@@ -141,7 +141,8 @@ type world struct {
 	wire  *simnet.Network
 	hosts []*host
 	names nameServer // see operator_test.go
-	level slog.Level
+	level slog.LevelVar
+	onLog atomic.Pointer[func(line []byte)] // if set, it sees what the servers log
 	lives atomic.Int64
 
 	unlucky         atomic.Pointer[host] // see disks_test.go
@@ -160,9 +161,10 @@ type world struct {
 }
 
 func newWorld(seed uint64, n int) *world {
-	w := &world{seed: seed, begun: time.Now(), wire: simnet.New(seed), random: rand.New(rand.NewPCG(seed, 2)), level: slog.LevelWarn}
+	w := &world{seed: seed, begun: time.Now(), wire: simnet.New(seed), random: rand.New(rand.NewPCG(seed, 2))}
+	w.level.Set(slog.LevelWarn)
 	if *trace {
-		w.level = slog.LevelDebug
+		w.level.Set(slog.LevelDebug)
 	}
 	if n == 0 {
 		n = []int{3, 3, 5}[w.random.IntN(3)] // Five cost twice as much.
@@ -319,6 +321,9 @@ func (p *prefixed) Write(b []byte) (int, error) {
 	}
 	if !p.l.over.Load() {
 		p.l.host.w.note("%s: %s", p.l.host.name, line)
+		if observe := p.l.host.w.onLog.Load(); observe != nil {
+			(*observe)(line)
+		}
 	}
 	return len(b), nil
 }
