@@ -59,7 +59,7 @@ type run struct {
 type step struct {
 	name string
 	do   func(run)
-	slow bool // it waits for a lease
+	slow bool // it waits for a lease, or for minutes
 }
 
 var steps = []step{
@@ -72,6 +72,10 @@ var steps = []step{
 	{name: "a rollback during a wait", do: run.rollbackDuringWait},
 	{name: "a cloned host", do: run.clonedHost},
 	{name: "a failover", do: run.failover},
+	{name: "an edit on a host", do: run.edit},
+	{name: "a file of the host", do: run.fileOfTheHost},
+	{name: "minutes pass", do: run.minutesPass, slow: true},
+	{name: "a service that cannot start", do: run.serviceCannotStart, slow: true},
 	{name: "a killed export", do: run.killedExport, slow: true},
 	{name: "a reboot with a bad change", do: run.rebootWithBadChange, slow: true},
 	{name: "a rebuilt host", do: run.rebuiltHost, slow: true},
@@ -80,7 +84,8 @@ var steps = []step{
 }
 
 // No job exits with 0 unless every service serves its version, no job fails without a cause that the step has arranged,
-// and no host needs a login to recover. The groups share the cluster, so a failover also hits the steps of the others.
+// no host needs a login to recover, and none loses content of its own.
+// The groups share the cluster, so a failover also hits the steps of the others.
 func TestSeededDelivery(t *testing.T) {
 	t.Parallel()
 	count := *stepCount
@@ -99,6 +104,9 @@ func TestSeededDelivery(t *testing.T) {
 			g.t.Logf("%s step %d of %s: %s", time.Now().Format(time.TimeOnly), i+1, g.service.name, deck[0].name)
 			deck[0].do(r)
 			deck = deck[1:]
+			for _, m := range g.machines {
+				m.losesNothing()
+			}
 		}
 		r.goodChange()
 	})

@@ -38,6 +38,7 @@ type machine struct {
 	name, addr     string
 	recipe         string // the commands that start the export
 	daemon, export *process.Program
+	own            map[ownFile][]string // oldest first
 }
 
 func isolated(args ...string) *exec.Cmd {
@@ -74,10 +75,9 @@ func (m *machine) install() {
 	for name, text := range s.local {
 		files[name] = strings.ReplaceAll(text, "$ADDR", m.addr)
 	}
-	for name, text := range s.render(image) {
-		files[filepath.Join(s.dir, name)] = text
-	}
 	m.writeTree(".", files)
+	m.own = map[ownFile][]string{}
+	m.writeOwn(s.render(image), false)
 	for _, dir := range []string{"run", "usr/share/cleat", "var/lib/" + s.name} {
 		m.check(os.MkdirAll(filepath.Join(m.dir, dir), 0o755))
 	}
