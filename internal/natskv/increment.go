@@ -69,6 +69,9 @@ func (c *Counters) Increment(ctx context.Context, key string, q api.IncrementReq
 			c.route.Store(&r)
 			return Counted{Value: reply.Value, Revision: reply.Revision}, err
 		}
+		if refusal := r.origin.checkFallback(ctx, key, err); refusal != nil {
+			return Counted{}, refusal
+		}
 		r.native = false
 	}
 	counted, err := r.origin.incrementBySwap(ctx, key, &q)
@@ -92,7 +95,7 @@ func (c *Counters) lookUp(ctx context.Context, key string) (r counterRoute, err 
 	err = r.origin.js.Extension(ctx, r.origin.incrementSubject(key), r.origin.Info.Config.Name, &api.IncrementRequest{Probe: true}, nil)
 	r.native = err == nil
 	if lacksIncrements(err) {
-		return r, nil
+		return r, r.origin.checkFallback(ctx, key, err)
 	}
 	return r, err
 }

@@ -2,14 +2,11 @@ package natskv
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"math/rand/v2"
 	"strconv"
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
@@ -115,8 +112,21 @@ func (b *Bucket) counterHeader(prior *Entry, q *api.IncrementRequest, ended stri
 	return h
 }
 
-// ConflictsAt reports whether a write was refused as a conflict although its key was at the expected revision.
-func ConflictsAt(err error, expected uint64) bool {
-	reply, ok := errors.AsType[*jetstream.APIError](err)
-	return ok && WrongRevision(err) && reply.Description == fmt.Sprint("wrong last sequence: ", expected)
+// checkFallback returns the server's refusal of an increment, unless the fallback's read and write get answers. An import
+// or a leaf connection may drop what it does not permit, and a dropped write would have an unknown outcome. The refusal
+// alone does not decide, because it may concern only the increment's subject.
+func (b *Bucket) checkFallback(ctx context.Context, key string, refusal error) error {
+	if !HasCode(refusal, api.ErrKeysDenied.ErrCode) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, b.js.Timeout()/2) // The caller should get the refusal before its own deadline.
+	defer cancel()
+	_, err := b.Last(ctx, key)
+	if err == nil {
+		_, err = b.ProbeRevision(ctx, key)
+	}
+	if class := Classify(err); class == ClassNoReply || class == ClassNoResponder || class == ClassDenied {
+		return refusal
+	}
+	return nil
 }
