@@ -37,7 +37,7 @@ func (c *StreamConfig) EchoesServer() bool {
 
 // Inherit adds the existing stream's settings that a requested configuration omits. A bucket also inherits per-key
 // TTLs, its marker TTL and transactions, because commands such as `kv txn` turn those on when they need them.
-func (c *StreamConfig) Inherit(old *StreamConfig, named Named) {
+func (c *StreamConfig) Inherit(old *StreamConfig, named Named, update bool) {
 	_, namesKeepTTL := c.Metadata[MetadataKeepTTL]
 	c.inheritSettings(old.Metadata, IsSetting)
 	if !strings.HasPrefix(c.Name, "KV_") {
@@ -45,7 +45,9 @@ func (c *StreamConfig) Inherit(old *StreamConfig, named Named) {
 	}
 	// Some clients always send both TTL fields. Per-key TTLs cannot be turned off, so a request that has them off comes
 	// from a program that does not know about them. Its zero marker TTL is then not deliberate.
-	if c.SubjectDeleteMarkerTTL == 0 && (!c.AllowMsgTTL || named.MarkerTTL == nil && old.KeepsTTL() && !namesKeepTTL) {
+	// Other clients cannot send a zero, so an update with per-key TTLs turns markers off by omitting the field.
+	omitted := named.MarkerTTL == nil && (!update || old.KeepsTTL() && !namesKeepTTL)
+	if c.SubjectDeleteMarkerTTL == 0 && (!c.AllowMsgTTL || omitted) {
 		c.SubjectDeleteMarkerTTL = old.SubjectDeleteMarkerTTL
 	}
 	c.AllowMsgTTL = c.AllowMsgTTL || old.AllowMsgTTL

@@ -20,7 +20,7 @@ func (c streamCall) resolveConfig(req *api.StreamConfigRequest, old *api.StreamC
 	if old != nil && (!update || !req.EchoesServer()) {
 		var named api.Named
 		_ = json.Unmarshal(c.body, &named) // The body has been validated.
-		req.Inherit(old, named)
+		req.Inherit(old, named, update)
 	}
 	var defaults map[string]string
 	if bucket, ok := kv.BucketName(c.name()); ok && c.svc.opts.Defaults.Bucket != nil {
