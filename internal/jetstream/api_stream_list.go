@@ -13,7 +13,10 @@ import (
 // names lists the names of streams.
 func (c streamCall) names() {
 	c.list(api.NamesPage, func(page api.Page, streams []*meta.Stream) {
-		resp := &api.StreamNamesResponse{Header: c.header(), Page: page, Streams: make([]string, 0, len(streams))}
+		resp := &api.StreamNamesResponse{Header: c.header(), Page: page}
+		if page.Total > 0 { // Without a match, nats-server answers null, which the Ruby client needs to report "not found".
+			resp.Streams = make([]string, 0, len(streams))
+		}
 		for _, ms := range streams {
 			resp.Streams = append(resp.Streams, ms.Config.Name)
 		}
