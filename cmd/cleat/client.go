@@ -61,6 +61,8 @@ type clientRun struct {
 	out   *cli.Printer
 	style cli.Style
 	ask   *cli.Prompter
+
+	zeroTTL bool // the user has passed --ttl 0 for a key
 }
 
 // run connects, runs do until it returns or the user interrupts it, and writes out what it printed.
@@ -76,9 +78,10 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 		r := &clientRun{
 			Client: kvclient.Client{Session: session, Message: string(k.message), Lease: string(k.lease), TTL: k.ttl,
 				Warn: func(text string) { note("warning: " + text) }},
-			out:   k.printer(os.Stdout),
-			style: cli.StyleFor(os.Stdout, session.Colors),
-			ask:   &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
+			zeroTTL: k.ttl == 0 && cmd.Flags().Changed("ttl"),
+			out:     k.printer(os.Stdout),
+			style:   cli.StyleFor(os.Stdout, session.Colors),
+			ask:     &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
 		}
 		r.out.Target = session.Target
 		err = do(ctx, r, args)

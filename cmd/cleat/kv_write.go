@@ -132,6 +132,9 @@ func (r *clientRun) storeValue(ctx context.Context, bucket, key string, v *value
 	case len(value) == 0 && (arg == nil || *arg == "-"):
 		note("warning: the input was empty, so key " + key + " now has an empty value")
 	}
+	if r.zeroTTL && err == nil {
+		kv.WarnOfZeroTTL(ctx, key)
+	}
 	r.warnOfExtendedTTL(ctx, bucket)
 	return written{value, echo, operation, revision}, nil
 }

@@ -82,6 +82,22 @@ func (c Client) warnOfLifetimes(ctx context.Context, b *natskv.Bucket, puts []ov
 	}
 }
 
+// WarnOfZeroTTL says what a write with --ttl 0 has done. Users expect it to end the key immediately, or to make it
+// permanent, but it is a write without a TTL.
+func (w *Writer) WarnOfZeroTTL(ctx context.Context, key string) {
+	text := "--ttl 0 is the same as no --ttl"
+	switch cfg := w.bucket.WriteConfig(ctx); {
+	case cfg == nil:
+	case natskv.ConfigOf(cfg).KeepsTTL():
+		text += ": the bucket has --keep-ttl, so key " + key + " keeps and restarts its TTL, if it had one; to remove a TTL, delete the key first"
+	case cfg.MaxAge > 0:
+		text += fmt.Sprintf(": key %s has no TTL of its own, and expires after the bucket's TTL of %v", key, cfg.MaxAge)
+	default:
+		text += ": key " + key + " has no TTL, so it does not expire"
+	}
+	w.client.Warn(text)
+}
+
 // lifetimeChange describes the put's side effect on its key, or returns "".
 func (o *overwrite) lifetimeChange(cfg *api.StreamConfig) string {
 	var was nats.Header
