@@ -7,7 +7,9 @@ import (
 )
 
 // TestC compiles the suite in c against the installed C library and runs it.
-func TestC(t *testing.T) {
+func TestC(t *testing.T) { runTAP(t, ".", compileC(t)) }
+
+func compileC(t *testing.T) string {
 	compiler, err := exec.LookPath("cc")
 	if err != nil {
 		needs(t, "a C compiler", "install one as cc")
@@ -20,5 +22,5 @@ func TestC(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	runTAP(t, ".", program)
+	return program
 }

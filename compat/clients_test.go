@@ -29,7 +29,7 @@ import (
 // in its working directory. Its argument is a mode:
 //
 //   - operations runs every key/value operation of its library.
-//   - expiry, in Python only, gets and creates a key that has expired.
+//   - expiry tries every read on an expired key; see expired_keys_test.go.
 //   - declare creates a bucket with the language's name, and the key "secret" in it.
 //   - restricted expects a grant on the keys "cart.>" of that bucket, and on nothing else.
 //   - watch prints the revision of each entry of the bucket "watched", until it is killed. The other modes print TAP.
@@ -135,9 +135,10 @@ func (c client) testGenerated(t *testing.T) {
 		t.Run("without grants", func(t *testing.T) { s.run(t, process.App, "operations") })
 	}
 	s.run(t, "granted", "operations")
-	if c.language == "python" { // On nats-server, its get finds an expired key.
+	t.Run("expiry", func(t *testing.T) { // On nats-server, some reads find an expired key.
+		createMarked(t, s.connect(t, s.servers[0]))
 		s.run(t, "granted", "expiry")
-	}
+	})
 	s.run(t, process.App, "declare")
 	s.run(t, "cart", "restricted")
 	t.Run("failover", func(t *testing.T) { s.failover(t, "granted", true) })
@@ -202,22 +203,23 @@ func (s clientSite) program(t *testing.T, user, mode string) *exec.Cmd {
 
 func (s clientSite) run(t *testing.T, user, mode string) { reportTAP(t, s.program(t, user, mode)) }
 
+func (s clientSite) connect(t *testing.T, server *process.Server) jetstream.JetStream {
+	js, err := jetstream.New(server.Connect(t, nats.RootCAs(filepath.Join(s.dir, "ca.pem")), nats.UserInfo(process.App, process.Password)))
+	must(t, err)
+	return js
+}
+
 // failoverMax is far more than the manual's options need, and less than any client takes with its defaults.
 const failoverMax = 90 * time.Second
 
 // failover kills the server of a watcher, which must receive each revision once, in order. With hang, it first pauses that server.
 func (s clientSite) failover(t *testing.T, user string, hang bool) {
 	servers := s.servers
-	connect := func(server *process.Server) jetstream.JetStream {
-		js, err := jetstream.New(server.Connect(t, nats.RootCAs(filepath.Join(s.dir, "ca.pem")), nats.UserInfo(process.App, process.Password)))
-		must(t, err)
-		return js
-	}
-	_, err := connect(servers[0]).CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "watched", Replicas: 3, History: 64})
+	_, err := s.connect(t, servers[0]).CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "watched", Replicas: 3, History: 64})
 	must(t, err)
 	watcher := process.Background(t, s.program(t, user, "watch"))
 	deliver := func(through *process.Server) {
-		js := connect(through)
+		js := s.connect(t, through)
 		var want []string
 		for range 3 {
 			poll.Within(t, failoverMax, "a put succeeds", func() error {

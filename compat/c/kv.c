@@ -294,7 +294,58 @@ static bool inBucket(jsCtx *js, int n) {
     return true;
 }
 
-int main(void) {
+// readExpired tries every read on the key "gone". Older libraries deliver its marker as an empty put; see docs/keys.md.
+static bool readExpired(kvStore *kv, bool marked) {
+    kvEntry *e = NULL;
+    kvWatcher *w = NULL;
+    kvKeysList names = {0};
+    kvEntryList entries = {0};
+    for (int waited = 0; waited < WAIT_MS && kvStore_Get(&e, kv, "gone") == NATS_OK; waited += 100) {
+        nats_Sleep(100);
+    }
+    CHECK(kvStore_Get(&e, kv, "gone") == NATS_NOT_FOUND);
+    CHECK(kvStore_GetRevision(&e, kv, "gone", 1) == NATS_NOT_FOUND);
+    CHECK(kvStore_GetRevision(&e, kv, "gone", 2) == NATS_NOT_FOUND);
+    natsStatus listed = kvStore_Keys(&names, kv, NULL);
+    CHECK((listed == NATS_OK || listed == NATS_NOT_FOUND) && names.Count == 0);
+    CHECK(kvStore_History(&entries, kv, "gone", NULL) == (marked ? NATS_OK : NATS_NOT_FOUND));
+    OK(kvStore_WatchAll(&w, kv, NULL));
+    if (marked) {
+        CHECK(entries.Count == 1 && kvEntry_ValueLen(entries.Entries[0]) == 0);
+        OK(kvWatcher_Next(&e, w, WAIT_MS));
+        CHECK(e != NULL && kvEntry_ValueLen(e) == 0);
+        CHECK(NATS_VERSION_NUMBER >= 0x030500 || kvEntry_Operation(e) == kvOp_Put);
+    }
+    OK(kvWatcher_Next(&e, w, WAIT_MS));
+    CHECK(e == NULL);
+    kvWatcher_Destroy(w);
+    OK(kvStore_CreateString(NULL, kv, "gone", "again"));
+    return true;
+}
+
+// expiredKeys is described in expired_keys_test.go.
+static bool expiredKeys(jsCtx *js) {
+    kvConfig config;
+    kvStore *kv = NULL;
+    kvConfig_Init(&config);
+    config.Bucket = "own";
+    config.TTL = 1000000000;
+    OK(js_CreateKeyValue(&kv, js, &config));
+    OK(kvStore_PutString(NULL, kv, "gone", "v"));
+    CHECK(readExpired(kv, false));
+    OK(js_KeyValue(&kv, js, "marked"));
+    return readExpired(kv, true);
+}
+
+// noStreamMatches needs the library to accept null as the list of names.
+static bool noStreamMatches(jsCtx *js) {
+    natsSubscription *sub = NULL;
+    CHECK(js_SubscribeSync(&sub, js, "nothing", NULL, NULL, NULL) != NATS_OK);
+    CHECK(strstr(lastError(), "no stream matches") != NULL);
+    return true;
+}
+
+int main(int argc, char **argv) {
     natsConnection *nc = NULL;
     jsCtx *js = NULL;
     int failed = 0;
@@ -306,6 +357,11 @@ int main(void) {
     if (s != NATS_OK) {
         fprintf(stderr, "connect: %s\n", natsStatus_GetText(s));
         return 1;
+    }
+    if (argc > 1 && strcmp(argv[1], "expiry") == 0) {
+        printf("%s 1 - expired keys\n  %s\n", expiredKeys(js) ? "ok" : "not ok", notes);
+        printf("%s 2 - no stream matches\n  %s\n", noStreamMatches(js) ? "ok" : "not ok", notes);
+        return 0;
     }
     for (int n = 0; n < (int)(sizeof(tests) / sizeof(tests[0])); n++) {
         notes[0] = 0;

@@ -49,6 +49,7 @@ final class Cases {
     void buckets() throws Exception {
         refused("10059", () -> manager.getStatus("compat"));
         refused("10059", () -> manager.update(config("compat").build()));
+        equal(manager.getBucketNames(), List.of());
         var limits = config("compat").description("d").ttl(Duration.ofHours(1)).maxBucketSize(1 << 20)
             .maximumValueSize(1024).compression(true).metadata(Map.of("owner", "me"));
         bucket(limits);
@@ -189,6 +190,26 @@ final class Cases {
         kv.purge("b", kv.put("b", "2"), MessageTtl.seconds(1));
         kv.purge("c", MessageTtl.seconds(1));
         eventually(() -> history(kv, "b").isEmpty() && history(kv, "c").isEmpty());
+    }
+
+    void expiredKeys() throws Exception {
+        KeyValue own = bucket(config("compat").ttl(Duration.ofSeconds(1)));
+        own.put("gone", "v");
+        for (KeyValue kv : List.of(own, nc.keyValue("marked", PATIENT))) {
+            List<String> markers = kv == own ? List.of() : List.of("gone PURGE");
+            eventually(() -> kv.get("gone") == null);
+            equal(kv.get("gone", 1), null);
+            equal(kv.get("gone", 2), null);
+            equal(kv.keys(), List.of());
+            equal(kv.consumeKeys().take().isDone(), true);
+            equal(history(kv, "gone"), markers);
+            Updates updates = new Updates();
+            var watcher = kv.watchAll(updates);
+            updates.expect(markers.toArray(String[]::new));
+            updates.expect("current");
+            watcher.close();
+            kv.create("gone", "again".getBytes());
+        }
     }
 
     void copies() throws Exception {

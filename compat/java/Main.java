@@ -65,6 +65,7 @@ public final class Main {
                 case "watch" -> watch(nc);
                 case "declare" -> report("declare", cases::declare);
                 case "restricted" -> report("restricted", cases::restricted);
+                case "expiry" -> operation(nc, "expiredKeys", cases::expiredKeys);
                 case "operations" -> {
                     operation(nc, "buckets", cases::buckets);
                     operation(nc, "readsAndWrites", cases::readsAndWrites);

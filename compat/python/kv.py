@@ -48,6 +48,8 @@ async def bucket(js: JetStreamContext, **config: Any) -> KeyValue:
 async def buckets(js: JetStreamContext) -> None:
     with raises(errors.BucketNotFoundError):
         await js.key_value("compat")
+    with raises(errors.NotFoundError):
+        await js.find_stream_name_by_subject("nothing")
     config = {"description": "d", "ttl": 3600, "max_bytes": 1 << 20, "max_value_size": 1024}
     await bucket(js, **config)
     await bucket(js, **config)
@@ -198,6 +200,27 @@ async def expired_keys_are_missing(js: JetStreamContext) -> None:
         await js.delete_key_value("compat")
 
 
+async def reads_of_expired_keys(js: JetStreamContext) -> None:
+    own = await bucket(js)
+    await own.create("gone", b"v", msg_ttl=1)
+    with raises(errors.KeyNotFoundError):
+        while await own.get("gone"):
+            await asyncio.sleep(0.1)
+    with raises(errors.NoKeysError):
+        await own.history("gone")
+    marked = await js.key_value("marked")
+    equal([e.operation for e in await marked.history("gone")], ["PURGE"])
+    for kv, initial in ((own, ["current"]), (marked, ["gone PURGE", "current"])):
+        for revision in (None, 1, 2):
+            with raises(errors.KeyNotFoundError):
+                await kv.get("gone", revision=revision)
+        with raises(errors.NoKeysError):
+            await kv.keys()
+        equal(await take(await kv.watchall(), len(initial)), initial)
+        await kv.create("gone", b"again")
+    await js.delete_key_value("compat")
+
+
 async def declare(js: JetStreamContext) -> None:
     kv = await js.create_key_value(bucket="python", history=5)
     await kv.put("secret", b"x")
@@ -248,8 +271,10 @@ async def main(mode: str) -> None:
             buckets, reads_and_writes, direct_reads_and_writes, keys_and_history, many_keys, purge_deletes, watches, ttls,
         ]  # fmt: skip
         await report(js, cases, cleanup=True)
+    elif mode == "expiry":
+        await report(js, [expired_keys_are_missing, reads_of_expired_keys])
     else:
-        await report(js, [{"declare": declare, "restricted": restricted, "expiry": expired_keys_are_missing}[mode]])
+        await report(js, [{"declare": declare, "restricted": restricted}[mode]])
     await nc.close()
 
 

@@ -134,5 +134,14 @@ func Classify(operation, reason string) Marker {
 // IsExpiryMarker reports whether a message is the marker that a server writes after a key's value has expired.
 func IsExpiryMarker(block []byte) bool { return string(Get(block, MarkerReason)) == "MaxAge" }
 
+// WithOperation adds to an expiry marker the operation that it stands for, because several clients read no other header,
+// and would take it for a value. It returns any other block unchanged.
+func WithOperation(stored []byte) []byte {
+	if !IsExpiryMarker(stored) || len(Get(stored, Operation)) > 0 {
+		return stored
+	}
+	return Set(stored, Operation, "PURGE")
+}
+
 // IsMarker reports whether the state machine treats a message as a marker.
 func IsMarker(block []byte) bool { return MarkerOf(block) != Value }

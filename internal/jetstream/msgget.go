@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
@@ -85,7 +86,7 @@ func (c streamCall) replyWithMessage(cs *cluster.Stream, m *stream.Stream, req *
 		msg.Header = direct.WithRemaining(msg.Header, direct.Remaining(cs, m, &msg, *cmp.Or(lease, new(direct.LeaseTime))))
 	}
 	if bucket && !migrationReads(cs.Config(), req) {
-		msg.Header = direct.WithOperation(msg.Header)
+		msg.Header = header.WithOperation(msg.Header)
 	}
 	if req.NoHeaders {
 		msg.Header = nil

@@ -46,6 +46,8 @@ fn refused<T>(result: std::result::Result<T, impl Error>, text: &str) {
 }
 
 pub async fn buckets(js: Context) -> Result {
+    assert_eq!(js.stream_names().try_next().await?, None);
+    refused(js.stream_by_subject("nothing").await, "NotFound");
     refused(js.get_key_value("compat").await, "10059");
     assert_eq!(js.update_key_value(config("compat")).await.unwrap_err().kind(), UpdateKeyValueErrorKind::NotFound);
     let hour = Duration::from_secs(3600);
@@ -166,6 +168,27 @@ pub async fn ttls(js: Context) -> Result {
     while kv.entry("b").await?.is_some() || kv.entry("c").await?.is_some() {
         tokio::time::sleep(second / 10).await;
     }
+    Ok(())
+}
+
+pub async fn expired_keys(js: Context) -> Result {
+    let own = js.create_key_value(Config { max_age: Duration::from_secs(1), ..config("compat") }).await?;
+    own.put("gone", "v".into()).await?;
+    let marked = js.get_key_value("marked").await?;
+    for (kv, marker) in [(own, None), (marked, Some("gone Purge"))] {
+        while kv.get("gone").await?.is_some() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(kv.entry("gone").await?.map(describe).as_deref(), marker);
+        assert_eq!(kv.entry_for_revision("gone", 1).await?.map(describe), None);
+        assert!(keys(&kv).await?.is_empty());
+        assert_eq!(history(&kv, "gone").await?, marker.as_slice());
+        let mut watcher = kv.watch_with_history(">").await?;
+        kv.put("end", "v".into()).await?;
+        expect(&mut watcher, &[marker.as_slice(), &["end=v"]].concat()).await?;
+        kv.create("gone", "again".into()).await?;
+    }
+    js.delete_key_value("compat").await?;
     Ok(())
 }
 

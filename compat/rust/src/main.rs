@@ -48,6 +48,7 @@ async fn main() -> Result {
         Some("watch") => return watch(js).await,
         Some("declare") => report(1, "declare", cases::declare(js)).await,
         Some("restricted") => report(1, "restricted", cases::restricted(js)).await,
+        Some("expiry") => report(1, "expired_keys", cases::expired_keys(js)).await,
         Some("operations") => {
             js.set_timeout(WAIT);
             let mut number = 0;

@@ -6,22 +6,12 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/header"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // This file has what the reply to a single get, direct or not, says about expiry beyond the stored header. See
 // docs/dev/adr/0098-expiry-in-gets.md.
-
-// WithOperation returns the header with which a single get serves a bucket's message. An expiry marker gains the
-// operation that it stands for, because nats-py's get reads no other header, and would take it for a value.
-func WithOperation(stored []byte) []byte {
-	if !header.IsExpiryMarker(stored) || len(header.Get(stored, header.Operation)) > 0 {
-		return stored
-	}
-	return header.Set(stored, header.Operation, kv.Purge.String())
-}
 
 // AsksRemaining reports whether the header of a get asks for the key's remaining time.
 func AsksRemaining(request []byte) bool {
@@ -92,7 +82,7 @@ func (g *get) single(s *stream.Stream, msg *storage.Message, ok bool, err error)
 			}
 			msg.Header = WithRemaining(msg.Header, Remaining(g.d.stream, s, msg, g.lease))
 		}
-		msg.Header = WithOperation(msg.Header)
+		msg.Header = header.WithOperation(msg.Header)
 	}
 	g.one(msg, ok, err, g.noHeaders)
 	return true

@@ -350,7 +350,7 @@ func (c *Consumer) send(d *delivery, to, queue, pin string, t *Turn) int {
 	o := Out{To: to, Queue: queue, Subject: m.Subject, Header: m.Header, Data: m.Data}
 	o.Reply = t.replies.encode(c.ackPrefix, m, count, seq, c.source.pending())
 	if c.cfg.HeadersOnly {
-		o.Header, o.Data = withSize(m), nil
+		o.Header, o.Data = c.headerOnly(m), nil
 	}
 	if c.deadlines {
 		o.Header = header.WithDeadline(o.Header, m.Time, m.Expires)
@@ -369,7 +369,7 @@ func (c *Consumer) size(d *delivery, t *Turn) int {
 	m := &d.msg
 	size := len(m.Subject) + len(m.Header) + len(m.Data)
 	if c.cfg.HeadersOnly {
-		size = len(m.Subject) + len(withSize(m))
+		size = len(m.Subject) + len(c.headerOnly(m))
 	}
 	return size + len(t.replies.encode(c.ackPrefix, m, c.acks.Count(m.Seq)+1, c.acks.Delivered().Consumer+1, c.source.pending()))
 }

@@ -91,7 +91,7 @@ func (c *Consumer) repeatLast(t *Turn) {
 	o := Out{To: c.deliverTo, Subject: m.Subject, Header: m.Header, Data: m.Data}
 	o.Reply = t.replies.encode(c.ackPrefix, &m, 1, c.acks.Delivered().Consumer, 0)
 	if c.cfg.HeadersOnly {
-		o.Header, o.Data = withSize(&m), nil
+		o.Header, o.Data = c.headerOnly(&m), nil
 	}
 	t.message(o)
 	c.receipt.doubt = false

@@ -3,6 +3,7 @@ package consumer
 import (
 	"errors"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/header"
@@ -210,7 +211,12 @@ func (t *Turn) heartbeat(to, queue string, c *Consumer, stalled string) {
 	t.Out = append(t.Out, Out{To: to, Queue: queue, Subject: to, Header: h})
 }
 
-// withSize returns a copy of a message's header block that tells the length of the body left out.
-func withSize(m *storage.Message) []byte {
-	return header.Add(m.Header, "Nats-Msg-Size", strconv.Itoa(len(m.Data)+m.Omitted))
+// headerOnly returns the header block of a delivery without the body. It has the body's length. No copy stores such a
+// delivery, so a bucket's expiry marker can gain its operation, which keeps the key out of clients' listings.
+func (c *Consumer) headerOnly(m *storage.Message) []byte {
+	block := m.Header
+	if len(block) > 0 && strings.HasPrefix(c.stream, "KV_") {
+		block = header.WithOperation(block)
+	}
+	return header.Add(block, "Nats-Msg-Size", strconv.Itoa(len(m.Data)+m.Omitted))
 }
