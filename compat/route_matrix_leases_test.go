@@ -142,7 +142,7 @@ var extensionOperations = []struct {
 		wantAPIError(t, requestAPI(t, b.owner, &nats.Msg{Subject: "$KV." + b.route.name + "." + adminKey, Data: []byte("v"), Header: nats.Header{api.HeaderLease: {id}}}, nil), nil)
 		var use, revoke *api.Error
 		var left string
-		if slices.Contains([]string{"minimal", "restricted", "team"}, b.route.user) {
+		if slices.Contains([]string{"minimal", "restricted", "team", "guest"}, b.route.user) {
 			use, revoke, left = api.ErrLeaseUseDenied, api.ErrLeaseRevokeDenied, "v"
 		}
 		wantAPIError(t, b.write(t, "intruder", nats.Header{api.HeaderLease: {id}}), use)

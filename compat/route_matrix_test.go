@@ -43,6 +43,8 @@ var kvRoutes = []kvRoute{
 	{name: "leaf_to_hub", fromEdge: true, prefix: "$JS.hub.API"},
 	{name: "leaf_to_edge", atEdge: true, prefix: "$JS.edge.API"},
 	{name: "default_domain", fromEdge: true, user: "thin"},
+	{name: "empty_domain", fromEdge: true, user: "empty"},
+	{name: "minimal_empty_domain", fromEdge: true, user: "guest"},
 	{name: "import", user: "importer", prefix: "app.api"},
 	{name: "import_over_leaf", fromEdge: true, user: "importer", prefix: "app.api"},
 	{name: "mirror", fromEdge: true, mirror: true},
@@ -90,20 +92,25 @@ func matrixClusters(t *testing.T) (hub, edge []*process.Server) {
 					{service: {account: APP, subject: "$JS.API.>"}, to: "app.api.>"}, {service: {account: APP, subject: "$KV.>"}, to: "app.api.$KV.>"},
 					{service: {account: APP, subject: "$JS.FC.>"}}, {stream: {account: APP, subject: "_IMPORTED.>"}}] }
 				THIN { jetstream: enabled, users: [{user: thin, password: pw}] }
+				EMPTY { jetstream: enabled, users: [{user: empty, password: pw}] }
 				RESTRICTED { jetstream: enabled, users: [{user: restricted, password: pw}, {user: link, password: pw, %s}] }
-			}`, ports[i], minimalPermissions("$JS.API", "", "minimal"), minimalPermissions("$JS.hub.API", "$JS.hub.API.", "minimal_leaf"))
+			}
+			default_js_domain { EMPTY: "" }`, ports[i], minimalPermissions("$JS.API", "", "minimal"), minimalPermissions("$JS.hub.API", "$JS.hub.API.", "minimal_leaf"))
 	})
 	edge = matrixCluster(t, "edge", func(i int) string {
 		return fmt.Sprintf(`leafnodes { remotes: [
 				{url: "nats-leaf://app:pw@%s", account: APP}, {url: "nats-leaf://importer:pw@%[1]s", account: IMPORTER},
-				{url: "nats-leaf://thin:pw@%[1]s", account: THIN}, {url: "nats-leaf://link:pw@%[1]s", account: RESTRICTED}] }
+				{url: "nats-leaf://thin:pw@%[1]s", account: THIN}, {url: "nats-leaf://link:pw@%[1]s", account: RESTRICTED},
+				{url: "nats-leaf://empty:pw@%[1]s", account: EMPTY}] }
 			accounts {
 				APP { jetstream: enabled, users: [{user: app, password: pw}, {user: team, password: pw, %[2]s}] }
 				IMPORTER { users: [{user: importer, password: pw}] }
 				THIN { users: [{user: thin, password: pw}] }
+				EMPTY { users: [{user: empty, password: pw}, {user: guest, password: pw, %[3]s}] }
 				RESTRICTED { users: [{user: restricted, password: pw}] }
 			}
-			default_js_domain { THIN: hub }`, ports[i], minimalPermissions("$JS.hub.API", "$JS.hub.API.", "minimal_at_edge"))
+			default_js_domain { THIN: hub, EMPTY: "" }`, ports[i], minimalPermissions("$JS.hub.API", "$JS.hub.API.", "minimal_at_edge"),
+			minimalPermissions("$JS.API", "", "minimal_empty_domain"))
 	})
 	return hub, edge
 }
@@ -127,7 +134,7 @@ func (r kvRoute) open(t *testing.T, hub, edge []*process.Server) *routedBucket {
 	if r.fromEdge {
 		from = edge
 	}
-	owner := map[string]string{"thin": "thin", "restricted": "restricted"}[user]
+	owner := map[string]string{"thin": "thin", "restricted": "restricted", "empty": "empty", "guest": "empty"}[user]
 	admin, err := jetstream.New(home[0].Connect(t, nats.UserInfo(cmp.Or(owner, "app"), "pw")))
 	must(t, err)
 	origin := createStream(t, admin, jetstream.StreamConfig{

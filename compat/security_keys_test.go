@@ -26,8 +26,25 @@ func TestDocumentedHiddenKey(t *testing.T) {
 	if block == nil {
 		t.Fatal("docs/subject-permissions.md has no configuration that hides a key")
 	}
-	s, ctx := process.New(t, string(block[1])), testContext(t)
-	admin := s.Connect(t, nats.UserInfo("admin", "pw"))
+	t.Run("hub", func(t *testing.T) {
+		s := process.New(t, string(block[1]))
+		testHiddenKey(t, s, s, "$JS.API.")
+	})
+	for name, prefix := range map[string]string{"empty domain": "$JS.API.", "name of the empty domain": "$JS.hub.API."} {
+		t.Run(name, func(t *testing.T) {
+			const empty = `default_js_domain { "$G": "" }`
+			at := leafPort(t)
+			hub := leafServer(t, "hub", nil, fmt.Sprintf("listen: %q", at), empty) // It has no restricted user.
+			edge := leafServer(t, "edge", nil, fmt.Sprintf(`remotes: [{url: "nats-leaf://%s"}]`, at), empty, "jetstream: false", string(block[1]))
+			testHiddenKey(t, hub, edge, prefix)
+		})
+	}
+}
+
+// testHiddenKey keeps the bucket on hub, and connects its restricted user to s.
+func testHiddenKey(t *testing.T, hub, s *process.Server, prefix string) {
+	ctx := testContext(t)
+	admin := hub.Connect(t, nats.UserInfo("admin", "pw"))
 	app := s.Connect(t, nats.UserInfo("app", "pw"), nats.CustomInboxPrefix("_INBOX_app"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	js, err := jetstream.New(admin)
 	must(t, err)
@@ -40,6 +57,13 @@ func TestDocumentedHiddenKey(t *testing.T) {
 	must(t, err)
 	_, err = js.CreateConsumer(ctx, "KV_shop", jetstream.ConsumerConfig{Durable: "theirs"})
 	must(t, err)
+
+	// The reply to a get of this key would be a request to create a mirror.
+	eventually(t, "the bucket is reachable", func() bool {
+		return succeeds(app, "$KV.shop.request", map[string]any{"name": "M", "mirror": map[string]string{"name": "KV_shop"}})
+	})
+	must(t, app.PublishRequest(prefix+"DIRECT.GET.KV_shop.$KV.shop.request", prefix+"STREAM.CREATE.M", nil))
+	must(t, app.PublishRequest(prefix+"DIRECT.GET.KV_shop.$KV.shop.request", "$KV.shop.secret", nil))
 
 	received := make(chan *nats.Msg, 1024)
 	for _, subj := range []string{">", "$KV.shop.>", "_INBOX.>", "_INBOX_app.>", "_INBOX_app.push"} {
@@ -69,7 +93,7 @@ func TestDocumentedHiddenKey(t *testing.T) {
 	} {
 		subj := q[0]
 		if !strings.HasPrefix(subj, "$") {
-			subj = "$JS.API." + subj
+			subj = prefix + subj
 		}
 		must(t, app.PublishRequest(subj, "_INBOX_app.reply", []byte(q[1])))
 		must(t, app.Flush())
@@ -81,6 +105,9 @@ func TestDocumentedHiddenKey(t *testing.T) {
 	}
 	_, err = bucket.Put(ctx, "secret", []byte(canary))
 	must(t, err)
+
+	_, err = js.Stream(ctx, "M")
+	wantErr(t, err, jetstream.ErrStreamNotFound)
 
 	// The other keys remain usable.
 	js, err = jetstream.New(app)

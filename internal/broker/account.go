@@ -28,6 +28,8 @@ type Account struct {
 	observers     observers
 	hidden        hiddenReplies
 
+	defaultDomains sync.Map // see SetDefaultDomain
+
 	traceTo atomic.Pointer[traceTo] // See TraceTo.
 }
 

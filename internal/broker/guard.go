@@ -11,6 +11,8 @@ import (
 type Guard interface {
 	// Admit authorizes a message that a client with restricted permissions has published.
 	Admit(c *Client, subj string, header, data []byte) Verdict
+	// AdmitImported authorizes a message of any client that a service import passes to another account.
+	AdmitImported(c *Client, in *Account, subj string, header, data []byte) Verdict
 	// Shows reports whether a client with grants may receive a message.
 	Shows(to Recipient, m *Msg) bool
 	// Succeeds reports whether a client with grants may receive what another user's durable consumer pushes to a subject.
@@ -53,6 +55,21 @@ func (c *Client) Admit(subj string, header, data []byte) (v Verdict) {
 		}
 	}
 	return v
+}
+
+// admit asks the Guard about a message that crosses the import, and may replace its header and data. It answers a refusal.
+func (im *serviceImport) admit(d *delivery, to string, m *Msg) bool {
+	guard := im.there.broker.Guard
+	if guard == nil || d.from == nil {
+		return true
+	}
+	v := guard.AdmitImported(d.from, im.there, to, m.Header, m.Data)
+	if v.Refused && m.Reply != "" {
+		im.here.PublishPrivate(d.batch, m.answerTo, "", v.Header, v.Data)
+	} else if v.Decided {
+		m.Header, m.Data = v.Header, v.Data
+	}
+	return !v.Refused
 }
 
 // Await records the reply subject of a permitted message, unless the server will address all replies to the user.

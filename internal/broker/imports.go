@@ -40,6 +40,9 @@ func (im *serviceImport) request(d *delivery) bool {
 	if m.Subject == d.to {
 		m.Subject = to
 	}
+	if !im.admit(d, to, &m) {
+		return true
+	}
 	m.Header = im.withRequestInfo(m.Header, d.from, to)
 	if m.Trace != nil && !im.traceOn(d, &m, to) {
 		return true

@@ -9,6 +9,17 @@ import (
 // IsLeaf reports whether the client stands for a leaf connection.
 func (c *Client) IsLeaf() bool { return c.leaf }
 
+// SetDefaultDomain records whether a hub with the given JetStream domain also receives the account's requests that name
+// no domain. The record outlasts the connection, so that a reconnect opens no gap in the permission checks.
+func (a *Account) SetDefaultDomain(domain string, is bool) { a.defaultDomains.Store(domain, is) }
+
+// IsDefaultDomain returns what SetDefaultDomain has recorded.
+func (a *Account) IsDefaultDomain(domain string) bool {
+	value, _ := a.defaultDomains.Load(domain)
+	is, _ := value.(bool)
+	return is
+}
+
 // Imports reports whether this account imports every subject of pattern as a service from the account from. allowed
 // must also accept the local name of each import.
 func (a *Account) Imports(from *Account, pattern string, allowed func(name string) bool) bool {

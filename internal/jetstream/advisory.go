@@ -59,10 +59,11 @@ func (c *call) audit(answer []byte) {
 		return
 	}
 	request := c.body
-	if c.route.secret {
+	secretRequest, secretReply := c.request.Secret()
+	if secretRequest {
 		request = nil
 	}
-	if c.route.values && !c.refused {
+	if secretReply && !c.refused {
 		answer, _ = json.Marshal(c.header()) // Our own type, always encodable.
 	}
 	c.svc.advisories.Publish(nil, c.account.broker, auditSubject, &struct {

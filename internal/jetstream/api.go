@@ -28,20 +28,11 @@ type route struct {
 	failed func(api.Header) any
 	// decides is set where the meta group decides whether the stream exists, not this server.
 	decides bool
+	looksUp bool // the handler itself waits for a stream that this server does not know yet; see whenKnown
 	reads   bool // it changes nothing
-	values  bool // a successful reply has stored values, so it stays out of the audit advisory
-	secret  bool // the same for the request, which has a value or the id of a contender
 	system  bool // it is for the system account alone
 	also    bool // it is for the system account, too, which has no streams of its own
 	servers bool // it is for other servers alone
-}
-
-// stream is the position of the stream's name in the subject, -1 if there is none.
-func (r *route) stream() int {
-	if r.decides {
-		return -1
-	}
-	return slices.Index(strings.Split(r.subject, "."), "*")
 }
 
 // call is one request. What it holds may be kept.
@@ -62,7 +53,15 @@ type call struct {
 
 	conflicts int // how often an update has been repeated
 
-	request authz.Request // the authorized request; a forwarded call has only its Restriction
+	request authz.Request // a forwarded one has no header
+}
+
+// stream returns the name of the stream whose replicas serve the request, or "" if it needs only the meta group.
+func (c *call) stream() string {
+	if c.route.decides {
+		return ""
+	}
+	return c.request.Stream()
 }
 
 // respond sends a reply. A call counts when it is answered.

@@ -19,7 +19,7 @@ import (
 func incrementRoutes() []route {
 	return []route{{
 		subject: api.IncrementSubject + "*.>", kind: "key_increment_response", handle: func(c *call) { incrementCall{c}.serve() },
-		decides: true, secret: true, values: true,
+		looksUp: true,
 	}}
 }
 
@@ -45,7 +45,7 @@ func (c incrementCall) serve() {
 		c.refuse(refused)
 		return
 	}
-	account, name := c.account.broker.Name(), kv.StreamName(bucket)
+	account, name := c.account.broker.Name(), c.stream()
 	cs := c.svc.cluster.Stream(account, name)
 	switch h := c.svc.of(cs); {
 	case req.Probe:

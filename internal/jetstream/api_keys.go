@@ -33,7 +33,7 @@ type keysCall struct {
 // request's subject.
 func keyHandler(handle func(keysCall)) func(*call) {
 	return func(c *call) {
-		name, tokens := c.tokens[2], c.tokens[3:]
+		name, tokens := c.stream(), c.tokens[3:]
 		k := keysCall{call: c, filter: strings.Join(tokens, ".")}
 		if len(tokens) >= 3 && kv.ValidBucket(tokens[1]) {
 			k.prefix = kv.Subject(tokens[1], "")

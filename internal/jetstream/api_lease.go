@@ -14,7 +14,6 @@ import (
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -49,7 +48,7 @@ func (c *call) findBucket(fn func(*cluster.Stream)) {
 		}
 		fn(cs)
 	}
-	account, name := c.account.broker.Name(), kv.StreamName(c.tokens[3])
+	account, name := c.account.broker.Name(), c.stream()
 	if cs := c.svc.cluster.Stream(account, name); cs != nil {
 		found(cs)
 		return

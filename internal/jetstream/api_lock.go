@@ -27,11 +27,11 @@ const lockPageBytes = 128 << 10
 // order with each other and with the connection's writes. Renewals and waits go to the leader.
 func lockRoutes() []route {
 	return []route{
-		{subject: api.LockSubject + "ACQUIRE.*.>", kind: "lock_response", handle: lockHandler(lockCall.acquire), decides: true, secret: true},
-		{subject: api.LockSubject + "RELEASE.*.>", kind: "lock_response", handle: lockHandler(lockCall.release), decides: true, secret: true},
-		{subject: api.LockSubject + "WAIT.*.>", kind: "lock_response", handle: lockHandler(lockCall.wait), decides: true, reads: true, secret: true},
-		{subject: api.LockSubject + "RENEW.*", kind: "lock_renew_response", handle: lockHandler(lockCall.renew), decides: true, reads: true, secret: true},
-		{subject: api.LockSubject + "LIST.*.>", kind: "lock_list_response", handle: lockHandler(lockCall.list), decides: true, reads: true, values: true},
+		{subject: api.LockSubject + "ACQUIRE.*.>", kind: "lock_response", handle: lockHandler(lockCall.acquire), looksUp: true},
+		{subject: api.LockSubject + "RELEASE.*.>", kind: "lock_response", handle: lockHandler(lockCall.release), looksUp: true},
+		{subject: api.LockSubject + "WAIT.*.>", kind: "lock_response", handle: lockHandler(lockCall.wait), looksUp: true, reads: true},
+		{subject: api.LockSubject + "RENEW.*", kind: "lock_renew_response", handle: lockHandler(lockCall.renew), looksUp: true, reads: true},
+		{subject: api.LockSubject + "LIST.*.>", kind: "lock_list_response", handle: lockHandler(lockCall.list), looksUp: true, reads: true},
 	}
 }
 

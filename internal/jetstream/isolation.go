@@ -1,13 +1,10 @@
 package jetstream
 
 import (
-	"strings"
-
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/header"
-	"github.com/cleatkv/cleat/internal/kv"
 )
 
 var isolatedHeader = header.Set(nil, api.HeaderIsolated, "true")
@@ -16,14 +13,8 @@ var isolatedHeader = header.Set(nil, api.HeaderIsolated, "true")
 // needs, and reports whether it did. See dismiss.Service.Refuses.
 func (c *call) refusedInIsolation(m *broker.Msg) bool {
 	var cs *cluster.Stream
-	if c.svc.dismiss.Troubled() {
-		if i := c.route.stream(); i >= 0 {
-			cs = c.svc.cluster.Stream(c.account.broker.Name(), c.tokens[i])
-		} else if strings.HasPrefix(c.route.subject, "CLEAT.LEASE.") || strings.HasPrefix(c.route.subject, api.LockSubject) {
-			cs = c.svc.cluster.Stream(c.account.broker.Name(), kv.StreamName(c.tokens[3]))
-		} else if strings.HasPrefix(c.route.subject, api.IncrementSubject) {
-			cs = c.svc.cluster.Stream(c.account.broker.Name(), kv.StreamName(c.tokens[2]))
-		}
+	if c.svc.dismiss.Troubled() && c.stream() != "" {
+		cs = c.svc.cluster.Stream(c.account.broker.Name(), c.stream())
 	}
 	if !c.svc.dismiss.Refuses(m, cs) {
 		return false

@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -58,11 +59,11 @@ func (c consumerCall) existing(cs *cluster.Stream, name string) *api.ConsumerCon
 
 // mayConfigure refuses a configuration by which the client would read or write, through a stream, what it may not.
 func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
-	if !c.by.Restricted() || c.request.Declare {
+	if c.request.Declare {
 		return nil
 	}
 	old, creates := c.currentConfig(cfg.Name), c.tokens[1] != "UPDATE"
-	missing, user := c.by.MissingToConfigure(old, cfg, creates), ""
+	missing, user := cmp.Or(c.request.MissingToChange(old, cfg), c.by.MissingToConfigure(old, cfg, creates)), ""
 	if missing == "" {
 		missing = c.by.MissingToCapture(old, cfg, func() authz.Flows { return c.svc.flowsOf(c.account.broker.Name()) })
 	}

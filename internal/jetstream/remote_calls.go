@@ -115,7 +115,7 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 // waited.
 func (c *call) again() {
 	defer c.contain()
-	c.whenKnown(c.route.stream(), func() { c.handler()(c) })
+	c.whenKnown(func() { c.handler()(c) })
 }
 
 // afterLeaving waits until the local replica has been removed, and then restarts the handling of the request, which
@@ -166,17 +166,17 @@ func (c *call) relayOr(undone func()) func(forward.Outcome) {
 // whenKnown calls fn immediately if this server has the stream that the request names. Otherwise it first confirms that
 // the stream does not exist, because it may not be open yet after a start, or this server may lag behind the meta
 // group. It refuses the request if the stream is still being restored.
-func (c *call) whenKnown(token int, fn func()) {
-	account := c.account.broker.Name()
-	if token < 0 {
+func (c *call) whenKnown(fn func()) {
+	account, name := c.account.broker.Name(), c.stream()
+	if name == "" || c.route.looksUp {
 		fn()
 		return
 	}
-	if cs := c.svc.cluster.Stream(account, c.tokens[token]); cs != nil && !c.blockedBy(cs) {
+	if cs := c.svc.cluster.Stream(account, name); cs != nil && !c.blockedBy(cs) {
 		fn()
 		return
 	}
-	c.svc.cluster.FindStream(account, c.tokens[token], func(cs *cluster.Stream, err error) {
+	c.svc.cluster.FindStream(account, name, func(cs *cluster.Stream, err error) {
 		defer c.contain()
 		switch {
 		case err != nil:

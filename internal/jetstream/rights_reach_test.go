@@ -33,8 +33,15 @@ func deniedAtEdge(p *auth.Permissions, subj, body string) bool {
 func TestEveryRequestIsDeclared(t *testing.T) {
 	literal := strings.NewReplacer("*", "KV_b", ">", "$KV.b.k")
 	for _, r := range routes() {
-		if request, _ := authz.Parse(api.Prefix+literal.Replace(r.subject), nil, nil); !request.Declared() && !r.servers {
-			t.Errorf("%s does not declare its action and keys in authz.kinds", r.subject)
+		subj := api.Prefix + literal.Replace(r.subject)
+		request, _ := authz.Parse(subj, nil, nil)
+		if r.servers {
+			request = authz.ParseFromPeer(subj, nil)
+		} else if !request.Declared() {
+			t.Errorf("%s does not declare its action, keys and secrets in authz.kinds", r.subject)
+		}
+		if strings.Contains(r.subject, "*") && !r.decides && request.Stream() == "" {
+			t.Errorf("%s does not declare its stream in package authz", r.subject)
 		}
 	}
 	synctest.Test(t, func(t *testing.T) {

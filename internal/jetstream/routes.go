@@ -46,7 +46,7 @@ func streamRoutes() []route {
 		{subject: "STREAM.NAMES", kind: "stream_names_response", handle: func(c *call) { streamCall{c}.names() }, failed: names},
 		{subject: "STREAM.LIST", kind: "stream_list_response", handle: func(c *call) { streamCall{c}.listAll() }, failed: list},
 		{subject: "STREAM.PURGE.*", kind: "stream_purge_response", handle: func(c *call) { streamCall{c}.purge() }, failed: purged},
-		{subject: "STREAM.MSG.GET.*", kind: "stream_msg_get_response", handle: func(c *call) { streamCall{c}.msgGet() }, reads: true, values: true},
+		{subject: "STREAM.MSG.GET.*", kind: "stream_msg_get_response", handle: func(c *call) { streamCall{c}.msgGet() }, reads: true},
 		{subject: "STREAM.MSG.DELETE.*", kind: "stream_msg_delete_response", handle: func(c *call) { streamCall{c}.msgDelete() }},
 		{subject: "STREAM.SNAPSHOT.*", kind: "stream_snapshot_response", handle: (*call).streamSnapshot},
 		{subject: "STREAM.RESTORE.*", kind: "stream_restore_response", handle: (*call).streamRestore, decides: true},
@@ -55,7 +55,7 @@ func streamRoutes() []route {
 
 func keyRoutes() []route {
 	return []route{
-		{subject: api.RangeSubject + "*.>", kind: "key_range_response", handle: keyHandler(keysCall.page), reads: true, values: true},
+		{subject: api.RangeSubject + "*.>", kind: "key_range_response", handle: keyHandler(keysCall.page), reads: true},
 		// reads marks a route as safe to forward again after a failure. This route is safe although it deletes keys,
 		// because only a dry run is ever forwarded; a real delete is proposed through Raft.
 		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
@@ -141,12 +141,12 @@ func upgradeRoutes() []route {
 // a read.
 func leaseRoutes() []route {
 	return []route{
-		{subject: "CLEAT.LEASE.GRANT.*", kind: "lease_response", handle: leaseHandler(leaseCall.grant), decides: true},
-		{subject: "CLEAT.LEASE.RENEW.*.*", kind: "lease_response", handle: leaseHandler(leaseCall.renew), decides: true, reads: true},
-		{subject: "CLEAT.LEASE.REVOKE.*.*", kind: "lease_revoke_response", handle: leaseHandler(leaseCall.revoke), decides: true},
-		{subject: "CLEAT.LEASE.LIST.*", kind: "lease_list_response", handle: leaseHandler(leaseCall.list), decides: true, reads: true},
-		{subject: renewalsRoute + "*", kind: "lease_response", handle: leaseHandler(leaseCall.renewals), decides: true, reads: true, servers: true},
-		{subject: leaseTimeRoute + "*.*", kind: "lease_response", handle: leaseHandler(leaseCall.remaining), decides: true, reads: true, servers: true},
+		{subject: "CLEAT.LEASE.GRANT.*", kind: "lease_response", handle: leaseHandler(leaseCall.grant), looksUp: true},
+		{subject: "CLEAT.LEASE.RENEW.*.*", kind: "lease_response", handle: leaseHandler(leaseCall.renew), looksUp: true, reads: true},
+		{subject: "CLEAT.LEASE.REVOKE.*.*", kind: "lease_revoke_response", handle: leaseHandler(leaseCall.revoke), looksUp: true},
+		{subject: "CLEAT.LEASE.LIST.*", kind: "lease_list_response", handle: leaseHandler(leaseCall.list), looksUp: true, reads: true},
+		{subject: renewalsRoute + "*", kind: "lease_response", handle: leaseHandler(leaseCall.renewals), looksUp: true, reads: true, servers: true},
+		{subject: leaseTimeRoute + "*.*", kind: "lease_response", handle: leaseHandler(leaseCall.remaining), looksUp: true, reads: true, servers: true},
 		{subject: lease.OwnersRoute, kind: "owners_response", handle: (*call).owners, reads: true, servers: true},
 		{subject: lease.PresenceRoute, kind: "presence_response", handle: (*call).presence, reads: true, servers: true},
 	}
@@ -154,7 +154,7 @@ func leaseRoutes() []route {
 
 func pastRoutes() []route {
 	return []route{
-		{subject: api.ReadAtSubject + "*.>", kind: "key_read_at_response", handle: keyHandler(keysCall.readAt), reads: true, values: true},
+		{subject: api.ReadAtSubject + "*.>", kind: "key_read_at_response", handle: keyHandler(keysCall.readAt), reads: true},
 	}
 }
 
@@ -204,6 +204,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		telling: header.Get(m.Header, mirror.HdrIdentity) != nil,
 	}
 	defer c.contain()
+	c.request, _ = authz.Parse(m.Subject, bytes.Clone(m.Header), c.body)
 	var enabled bool
 	if c.limits, enabled = a.limits(); !enabled && !r.system && !(r.also && a.broker == a.broker.Broker().System()) {
 		switch {
@@ -224,7 +225,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		c.refuse(api.ErrUnavailable) // This server does not belong to its cluster yet.
 		return
 	}
-	if c.authorize(m) && !c.refusedInIsolation(m) {
+	if c.authorize() && !c.refusedInIsolation(m) {
 		c.again()
 	}
 }
@@ -242,8 +243,7 @@ func (s *Service) senderOf(m *broker.Msg) authz.Sender {
 }
 
 // authorize decides a client's request, and keeps the restriction that the handler must obey. It answers a refusal.
-func (c *call) authorize(m *broker.Msg) bool {
-	c.request, _ = authz.Parse(m.Subject, bytes.Clone(m.Header), c.body)
+func (c *call) authorize() bool {
 	if refused := c.by.Decide(&c.request); refused != nil {
 		c.refuse(refused)
 		return false
@@ -270,12 +270,15 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 		return false
 	}
 	c := &call{
-		svc: a.svc, account: a, route: &all[i], via: &by, body: body,
+		svc: a.svc, account: a, route: &all[i], via: &by,
 		tokens: strings.Split(rest, "."),
 	}
-	if !c.route.servers {
-		c.body, c.request.Restriction = authz.Unwrap(body)
+	if c.route.servers {
+		c.request = authz.ParseFromPeer(subj, body)
+	} else {
+		c.request, _ = authz.Parse(subj, nil, body)
 	}
+	c.body = c.request.Body
 	c.withLimits()
 	return true
 }

@@ -123,6 +123,11 @@ func (ln *leafNodes) apiSharing(c *config.Config) map[string]leaf.APISharing {
 	return roles
 }
 
+// forwardsAPI implements authz.Guard.Forwards. Without JetStream, a request may also leave through a peer's leaf connection.
+func (n *node) forwardsAPI(account string) bool {
+	return !n.cfg.Load().JetStream.Enabled || n.leaf.Forwards(account)
+}
+
 func leafTLS(t *config.TLS, now func() *tls.Config) *leaf.TLS {
 	if t == nil {
 		return nil

@@ -238,7 +238,7 @@ func (n *node) writePidFile() error {
 func (n *node) makeFront() error {
 	c := n.cfg.Load()
 	n.broker = broker.New()
-	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain, Users: n.lookUpUser}
+	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain, Users: n.lookUpUser, Forwards: n.forwardsAPI}
 	n.broker.Granted = n.reviews.login
 	n.broker.Logger = n.log.Logger
 	if c.SystemAccount != "" {

@@ -114,6 +114,9 @@ func (c *conn) establish() {
 	c.client.Bind(a, broker.Identity{User: id.User, Claimed: id.Claimed, Permissions: id.Permissions}, broker.Traits{Name: c.remoteName, Headers: c.headers})
 	a.HideReplies()
 	c.perms.setLocalSubjects(a == o.Broker.System(), o.APISharing[a.Name()])
+	if c.beyond.Hub && c.remoteDomain != "" {
+		a.SetDefaultDomain(c.remoteDomain, o.APISharing[a.Name()] == APIForward)
+	}
 	c.loopSubject = c.svc.loopSubject(a.Name())
 	if c.beyond.Hub && o.Cluster != "" {
 		c.entry = newEntryElection(c)

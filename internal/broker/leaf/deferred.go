@@ -7,9 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // A request to this cluster's JetStream domain can arrive before this server knows the stream or consumer, if another
@@ -34,10 +32,10 @@ type deferredMsg struct {
 }
 
 // orderKey groups the messages that must stay in order. Subjects of one bucket or object store share a key, and so do
-// the bucket's increments. Any other subject is its own key.
-func orderKey(subj string) string {
-	if rest, ok := strings.CutPrefix(subj, api.Prefix+api.IncrementSubject); ok {
-		return "$KV." + subject.Token(rest, 1)
+// the extension requests that write to the bucket. Any other subject is its own key.
+func (c *conn) orderKey(subj string) string {
+	if bucket := c.perms.receiveKeys.Writes(subj); bucket != "" {
+		return "$KV." + bucket
 	}
 	for _, prefix := range [...]string{"$KV.", "$OBJ."} {
 		if rest, ok := strings.CutPrefix(subj, prefix); ok {
@@ -51,7 +49,7 @@ func orderKey(subj string) string {
 // routeOrDefer routes a message whose subject was rewritten by a mapping. It defers the message if the new subject has
 // no subscriber yet, or if the message must stay behind one that is already deferred.
 func (c *conn) routeOrDefer(m *broker.Arrival) {
-	key := orderKey(m.Resolved)
+	key := c.orderKey(m.Resolved)
 	if c.deferred.push(key, m, false) {
 		return
 	}

@@ -48,10 +48,11 @@ func (c *conn) authorize(m *broker.Arrival) bool {
 	}
 	p := &c.perms
 	var v broker.Verdict
-	if p.user.Grants() != nil && p.localReceive.allows(m.To) {
+	if p.user != nil && p.localReceive.allows(m.To) {
 		v = c.client.Admit(m.Resolved, m.Header, m.Data)
 	}
-	ok := accept(v) && (v.Decided || p.mayPublish(c.client, m.To, m.Resolved)) && accept(p.receiveKeys.Admit(m.To, m.Header, m.Data))
+	granted := v.Decided && p.user.Grants() != nil
+	ok := accept(v) && (granted || p.mayPublish(c.client, m.To, m.Resolved)) && accept(p.receiveKeys.Admit(m.To, m.Header, m.Data))
 	m.OpenReply = v.OpenReply
 	if ok {
 		c.client.Await(m.To, m.Reply, v)

@@ -102,8 +102,9 @@ func (p *permissions) needsPrivateReply(reply string) bool {
 
 // isLocalOnly reports whether a reply subject is one that never crosses the connection, such as a key of a bucket. The
 // remote has checked it as a name in its own domain, so a reply must not reach the local stream or API of that name.
+// Nor may it reach a shared API, as a request whose body no server has checked for the user.
 func (p *permissions) isLocalOnly(reply string) bool {
-	return strings.HasPrefix(reply, "$") && !p.localReceive.allows(reply)
+	return strings.HasPrefix(reply, "$") && (!p.localReceive.allows(reply) || strings.HasPrefix(reply, "$JS.API."))
 }
 
 // mayPublish reports whether the remote may publish to subj. resolved is subj after the account's subject mappings have
@@ -237,6 +238,9 @@ func withoutQueueRules(list []string) []string {
 type KeyGuard interface {
 	// Admit authorizes a message whose subject the connection's permissions allow.
 	Admit(subject string, header, body []byte) broker.Verdict
+
+	// Writes returns the bucket whose keys an extension request may change, or "".
+	Writes(subject string) (bucket string)
 
 	// Unchecked declares that the remote server does not authorize the keys in its users' requests.
 	Unchecked(c *broker.Client, cluster string)

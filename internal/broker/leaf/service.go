@@ -73,6 +73,9 @@ func (s *Service) Reload(o Options) {
 	}
 }
 
+// Forwards reports whether the account's JetStream requests cross leaf connections even if they name no domain.
+func (s *Service) Forwards(account string) bool { return s.options().APISharing[account] == APIForward }
+
 // Close closes all connections and waits for their goroutines.
 func (s *Service) Close() error {
 	s.stop()

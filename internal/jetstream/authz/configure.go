@@ -34,6 +34,15 @@ func (c *Sender) MissingToConfigure(old, cfg *api.StreamConfig, creates bool) (m
 	return missing
 }
 
+// MissingToChange returns what the sender's own server has found missing for a configuration, unless that keeps the flows
+// of old, which is nil if the stream does not exist.
+func (x *Restriction) MissingToChange(old, cfg *api.StreamConfig) string {
+	if x.KeepFlows == "" || old != nil && sameFlow(old, cfg) {
+		return ""
+	}
+	return x.KeepFlows
+}
+
 // missingOutside is like missingRight for the subjects and streams outside of the configured stream: those that it
 // receives messages from, and those that it sends messages to.
 func (c *Sender) missingOutside(cfg *api.StreamConfig) string {
@@ -87,6 +96,8 @@ func (c *Sender) readsAll() bool {
 // maySend reports whether the sender may have a stream republish to all subjects of the pattern.
 func (c *Sender) maySend(pattern string) bool {
 	switch first := subject.Token(pattern, 1); {
+	case pattern != ">" && c.relaysRequests(pattern):
+		return false
 	case c.grants != nil && auth.Governed(pattern):
 		return c.CanPublish(pattern)
 	case c.grants != nil && c.remote == "" && c.in.ImportsAny(pattern, auth.Governed):
@@ -99,6 +110,12 @@ func (c *Sender) maySend(pattern string) bool {
 		return !slices.ContainsFunc(c.rights.Rules().Publish.Deny, func(denied string) bool { return aimsAt(pattern, denied) })
 	}
 	return c.CanPublish(pattern) || c.manages() && !c.denied(pattern) && !reserved(pattern)
+}
+
+// relaysRequests reports whether a remote server would take its own messages to the pattern for API requests. It could not
+// check them, because it may not know that the account has restricted users.
+func (c *Sender) relaysRequests(pattern string) bool {
+	return c.remote != "" && c.Client != nil && subject.Overlap(pattern, api.Prefix+">")
 }
 
 // aimsAt reports whether a republish destination names subjects of a leaf connection's deny entry. "changes.>" does not
@@ -119,7 +136,7 @@ func aimsAt(destination, denied string) bool {
 // captures need no permission, because users usually may not publish to their own inboxes.
 func (c *Sender) mayDeliver(pattern string) bool {
 	if c.remote != "" {
-		return c.CanPublish(pattern) || !reserved(pattern)
+		return !c.relaysRequests(pattern) && (c.CanPublish(pattern) || !reserved(pattern))
 	}
 	return c.CanPublish(pattern) || !c.forbidden(pattern) && !c.in.Captures(pattern)
 }

@@ -36,7 +36,7 @@ func (c *Sender) Decide(r *Request) (refused *api.Error) {
 		r.kind.keys(r)
 	}
 	refused = c.permits(r)
-	if refused == nil && r.kind.reveals { // A combined action would be satisfied by either permission.
+	if refused == nil && r.reveals() { // A combined action would be satisfied by either permission.
 		r.action = grant.Read
 		refused = c.permits(r)
 		r.action = r.kind.action
@@ -91,7 +91,7 @@ func (c *Sender) readsByExtension(r *Request) bool {
 	if c.denied(directPrefix + r.stream + "." + r.filters[0]) {
 		return false
 	}
-	if !r.kind.reveals && c.namesExtension(r) {
+	if !r.reveals() && c.namesExtension(r) {
 		return true
 	}
 	for _, request := range readRequests(r.stream, r.filters[0], false) {
@@ -237,7 +237,11 @@ func (c *Sender) sideEffects(r *Request) *api.Error {
 	case r.deliverTo != "" && !c.mayDeliver(r.deliverTo):
 		return api.ErrKeysDenied.With(fmt.Sprintf("the user may not publish to %q, where the server would deliver", r.deliverTo))
 	case r.config != nil:
-		if missing := c.MissingToConfigure(nil, r.config, !strings.HasPrefix(r.subject, api.Prefix+"STREAM.UPDATE.")); missing != "" {
+		switch missing := c.MissingToConfigure(nil, r.config, !strings.HasPrefix(r.subject, api.Prefix+"STREAM.UPDATE.")); {
+		case missing == "":
+		case r.kind.declares && c.expectsHandler():
+			r.KeepFlows = missing
+		default:
 			return api.ErrKeysDenied.With("the user " + missing)
 		}
 	}

@@ -13,12 +13,16 @@ import (
 
 // Guard implements broker.Guard. It runs on the server that a client is connected to, and makes the checks that the
 // handling server cannot, because it does not know the client: all requests of users with grants, and other users'
-// requests to other domains.
+// requests that may cross a leaf connection.
 type Guard struct {
 	Domain string // this server's JetStream domain
 
 	// Users looks up a configured user; see auth.Authenticator.Lookup. It may be nil.
 	Users func(account, user string) (p *auth.Permissions, gone bool)
+
+	// Forwards reports whether an account's messages may be served elsewhere although they name no domain. It follows the
+	// configuration, because subscriptions can change between the check and the routing. It may be nil.
+	Forwards func(account string) bool
 }
 
 // Admit authorizes a message before it is routed.
@@ -27,8 +31,7 @@ func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.
 	name := subj
 	switch {
 	case by.grants == nil:
-		// A hub may serve even an extension request without a domain, if default_js_domain is empty.
-		if !strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix) && !strings.HasPrefix(subj, extensionPrefix) {
+		if g.remoteAPI(by.in, subj) == "" || !by.rights.CanPublish(subj) {
 			return v
 		}
 	case strings.HasPrefix(subj, "$KV."):
@@ -40,7 +43,40 @@ func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.
 			return broker.Verdict{OpenReply: !resemblesRequest(name)}
 		}
 	}
+	by.remote = g.remoteAPI(by.in, name)
 	return admitRequest(by, subj, name, hdr, body)
+}
+
+// AdmitImported authorizes a message that an import has passed to an account, if that account will not serve it here.
+// name is the exported subject.
+func (g Guard) AdmitImported(c *broker.Client, in *broker.Account, name string, hdr, body []byte) (v broker.Verdict) {
+	by := clientIn(c, in, g.Domain)
+	by.remote = g.remoteAPI(in, name)
+	if by.remote == "" {
+		return v
+	}
+	r, ok := Parse(name, hdr, body)
+	if !ok || r.kind == nil && !r.extension() { // An import of the whole API also matches puts, which it does not serve.
+		return v
+	}
+	if refused := by.Decide(&r); refused != nil {
+		v.Header, v.Data = r.Refusal(refused)
+		v.Decided, v.Refused = true, true
+		return v
+	}
+	return broker.Verdict{Decided: true, Header: r.Header, Data: r.Wrap(r.Body)}
+}
+
+// remoteAPI returns Sender.remote for a request or put. It returns "" for other messages, and for those that are handled
+// on this server, where the handler checks them for their sender.
+func (g Guard) remoteAPI(a *broker.Account, subj string) string {
+	switch prefix, _, isAPI := cutAPI(subj); {
+	case isAPI && prefix != api.Prefix:
+		return prefix
+	case (isAPI || strings.HasPrefix(subj, "$KV.")) && g.Forwards != nil && g.Forwards(a.Name()):
+		return api.Prefix
+	}
+	return ""
 }
 
 func isJetStream(subj string) bool {
@@ -60,15 +96,12 @@ func admitRequest(by Sender, subj, name string, hdr, body []byte) (v broker.Verd
 	if r.bucket == "" && r.kind != nil && r.kind.owned && r.kind.reply == statusReply {
 		return broker.Verdict{OpenReply: true} // A fetch or acknowledgement in another stream needs only its subject.
 	}
-	if r.prefix != "" && (r.prefix != api.Prefix || !by.foreign() && r.leavesSettings() && by.in.ServedByLeaf(subj)) {
-		by.remote = r.prefix
-	}
-	if by.grants == nil && (by.remote == "" || !by.rights.CanPublish(subj)) {
-		return v
+	if by.grants == nil && by.denied(r.subject) { // The subject is another name for a denied one.
+		return broker.Verdict{Decided: true, Refused: true}
 	}
 	if refused := by.Decide(&r); refused != nil {
 		v.Decided, v.Refused = true, true
-		if by.grants != nil {
+		if by.grants != nil || by.expectsHandler() {
 			v.Header, v.Data = r.Refusal(refused)
 		}
 		return v
@@ -96,12 +129,6 @@ func resemblesRequest(subj string) bool {
 		}
 	}
 	return false
-}
-
-// leavesSettings reports whether the request has checks on its body or keys that the handling server makes only if it
-// knows the sender. Such a request must be checked here before it crosses a leaf connection.
-func (r *Request) leavesSettings() bool {
-	return r.extension() || r.kind != nil && (r.kind.keys != nil || r.kind.byBucket)
 }
 
 // Refusal returns the reply that reports an error in the form that clients expect for the request.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/auth/grant"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -63,7 +64,7 @@ func (l *Link) DistrustIncrements() { l.distrustsIncrements = true }
 // missesIncrement reports whether r is an increment that an older cleat leaf node has passed on without a check. cleat
 // 0.6 to 0.8 refuse it to a restricted user only if it names a domain.
 func (l *Link) missesIncrement(r *Request) bool {
-	return l.distrustsIncrements && l.unchecked == "" && r.kind != nil && r.kind.reveals && (l.refusesLocks || r.prefix == api.Prefix)
+	return l.distrustsIncrements && l.unchecked == "" && r.kind != nil && r.reveals() && (l.refusesLocks || r.prefix == api.Prefix)
 }
 
 // errIncrementsUnchecked has the code on which clients fall back to standard requests.
@@ -97,6 +98,17 @@ func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
 		return v
 	}
 	return broker.Verdict{Decided: true, Header: r.Header, Data: body}
+}
+
+// Writes returns the bucket whose keys an extension request may change, or "". The subject has no domain.
+func (*Link) Writes(subj string) (bucket string) {
+	if !strings.HasPrefix(subj, extensionPrefix) {
+		return ""
+	}
+	if r, _ := Parse(subj, nil, nil); r.action&grant.Write != 0 {
+		return r.bucket
+	}
+	return ""
 }
 
 // fromUnchecked authorizes an extension request from a leaf node that has not checked its keys; see Unchecked.

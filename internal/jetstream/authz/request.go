@@ -26,7 +26,17 @@ const (
 	operator               // the request manages servers, so only a subject permission can allow it
 )
 
-// kind describes the permissions that one type of request needs.
+// secrets says which part of an exchange has stored values, or ids that stand for a lock's holder. The audit advisory omits
+// that part, and a sender needs the permission to read if it is the reply.
+type secrets uint8
+
+const (
+	noSecrets secrets = 1 << iota
+	inRequest
+	inReply
+)
+
+// kind describes one type of request: its bucket, the permissions that it needs, and what it discloses.
 type kind struct {
 	// subject is the request's pattern after the API prefix. Its first "*" is the stream name, or the bucket name if
 	// byBucket is set. A final ">" is the key filter, unless the keys function sets one. A request without a filter is
@@ -38,10 +48,11 @@ type kind struct {
 	extent extent
 	keys   func(r *Request) // takes the filters from the body, and may change the action and extent
 
+	secrets secrets // required for an extension
+
 	owned    bool       // the request uses consumers, so a user with grants is limited to its own
 	declares bool       // any grant permits the request if it changes nothing; see Restriction.Declare
 	purges   bool       // the request stands for stream purges, so the subject permissions for those apply too
-	reveals  bool       // the reply to a write has the key's value, so the sender must also be allowed to read it
 	reply    replyForm  // the format of an error reply
 	refusal  *api.Error // if set, replaces the error for a sender whose subject permissions lack the action
 }
@@ -58,18 +69,18 @@ const (
 var kinds = []kind{
 	{subject: "DIRECT.GET.*.>", action: grant.Read, reply: statusReply},
 	{subject: "DIRECT.GET.*", action: grant.Read, keys: getKeys, reply: statusReply},
-	{subject: "STREAM.MSG.GET.*", action: grant.Read, keys: getKeys},
-	{subject: api.IncrementSubject + "*.>", byBucket: true, action: grant.Write, reveals: true},
-	{subject: "CLEAT.LEASE.RENEW.*.*", byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseUseDenied},
-	{subject: api.LockSubject + "ACQUIRE.*.>", byBucket: true, action: grant.Write},
-	{subject: api.LockSubject + "RELEASE.*.>", byBucket: true, action: grant.Write},
-	{subject: api.LockSubject + "WAIT.*.>", byBucket: true, action: grant.Write},
-	{subject: api.LockSubject + "RENEW.*", byBucket: true, action: grant.Write, extent: some},
+	{subject: "STREAM.MSG.GET.*", action: grant.Read, keys: getKeys, secrets: inReply},
+	{subject: api.IncrementSubject + "*.>", byBucket: true, action: grant.Write, secrets: inRequest | inReply},
+	{subject: "CLEAT.LEASE.RENEW.*.*", byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseUseDenied, secrets: noSecrets},
+	{subject: api.LockSubject + "ACQUIRE.*.>", byBucket: true, action: grant.Write, secrets: inRequest},
+	{subject: api.LockSubject + "RELEASE.*.>", byBucket: true, action: grant.Write, secrets: inRequest},
+	{subject: api.LockSubject + "WAIT.*.>", byBucket: true, action: grant.Write, secrets: inRequest},
+	{subject: api.LockSubject + "RENEW.*", byBucket: true, action: grant.Write, extent: some, secrets: inRequest},
 	{subject: "CONSUMER.MSG.NEXT.*.*", action: grant.Read, extent: some, owned: true, reply: statusReply},
 
 	{subject: "STREAM.INFO.*", extent: open, keys: infoKeys},
-	{subject: api.RangeSubject + "*.>", action: grant.Read, extent: narrowed},
-	{subject: api.ReadAtSubject + "*.>", action: grant.Read, extent: narrowed},
+	{subject: api.RangeSubject + "*.>", action: grant.Read, extent: narrowed, secrets: inReply},
+	{subject: api.ReadAtSubject + "*.>", action: grant.Read, extent: narrowed, secrets: inReply},
 	{subject: "STREAM.SNAPSHOT.*", action: grant.Read, keys: snapshotKeys},
 	{subject: "CONSUMER.CREATE.*", action: grant.Read, keys: consumerKeys, owned: true},
 	{subject: "CONSUMER.CREATE.*.>", action: grant.Read, keys: consumerKeys, owned: true},
@@ -82,13 +93,13 @@ var kinds = []kind{
 	{subject: "CONSUMER.NAMES.*", extent: open, owned: true},
 	{subject: "CONSUMER.LIST.*", extent: open, owned: true},
 
-	{subject: api.DeleteKeysSubject + "*.>", action: grant.Write},
-	{subject: api.CompactSubject + "*.>", action: grant.Write, purges: true},
+	{subject: api.DeleteKeysSubject + "*.>", action: grant.Write, secrets: noSecrets},
+	{subject: api.CompactSubject + "*.>", action: grant.Write, purges: true, secrets: noSecrets},
 	{subject: "STREAM.PURGE.*", action: grant.Admin, keys: purgeKeys},
-	{subject: leaseGrant, byBucket: true, action: grant.Write, extent: some},
-	{subject: leaseRevoke, byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseRevokeDenied},
-	{subject: "CLEAT.LEASE.LIST.*", byBucket: true, extent: open, keys: leaseListKeys},
-	{subject: api.LockSubject + "LIST.*.>", byBucket: true, action: grant.Read, extent: narrowed},
+	{subject: leaseGrant, byBucket: true, action: grant.Write, extent: some, secrets: noSecrets},
+	{subject: leaseRevoke, byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseRevokeDenied, secrets: noSecrets},
+	{subject: "CLEAT.LEASE.LIST.*", byBucket: true, extent: open, keys: leaseListKeys, secrets: noSecrets},
+	{subject: api.LockSubject + "LIST.*.>", byBucket: true, action: grant.Read, extent: narrowed, secrets: inReply},
 
 	{subject: "STREAM.CREATE.*", action: grant.Admin, keys: configKeys, declares: true},
 	{subject: "STREAM.UPDATE.*", action: grant.Admin, keys: configKeys, declares: true},
@@ -104,16 +115,23 @@ var kinds = []kind{
 	{subject: "CONSUMER.PEER.EVACUATE.*.*", action: grant.Admin},
 
 	{subject: "INFO", extent: account},
-	{subject: "CLEAT.UPGRADE.STATUS", extent: account},
+	{subject: "CLEAT.UPGRADE.STATUS", extent: account, secrets: noSecrets},
 	{subject: "STREAM.NAMES", extent: listing},
 	{subject: "STREAM.LIST", extent: listing},
 
 	{subject: "ACCOUNT.>", extent: operator},
 	{subject: "META.>", extent: operator},
 	{subject: "SERVER.>", extent: operator},
-	{subject: api.LayoutSubject, extent: operator},
-	{subject: api.ReplicaMoveSubject + ".*.*", extent: operator},
-	{subject: "CLEAT.UPGRADE.FINALIZE", extent: operator},
+	{subject: api.LayoutSubject, extent: operator, secrets: noSecrets},
+	{subject: api.ReplicaMoveSubject + ".*.*", extent: operator, secrets: noSecrets},
+	{subject: "CLEAT.UPGRADE.FINALIZE", extent: operator, secrets: noSecrets},
+}
+
+// peerKinds lists the requests about a stream that only the cluster's servers send.
+var peerKinds = []kind{
+	{subject: "CLEAT.LEASE.RENEWALS.*", byBucket: true},
+	{subject: "CLEAT.LEASE.TIME.*.*", byBucket: true},
+	{subject: "STREAM.PAGE.*"},
 }
 
 const (
@@ -185,6 +203,13 @@ func Parse(subj string, header, body []byte) (r Request, ok bool) {
 	return r, r.kind != nil
 }
 
+// ParseFromPeer is Parse for a request that only servers send. Its body has no Restriction.
+func ParseFromPeer(subj string, body []byte) Request {
+	r := Request{Body: body, subject: subj, prefix: api.Prefix}
+	r.declare(peerKinds, strings.TrimPrefix(subj, api.Prefix))
+	return r
+}
+
 // cutAPI splits a subject after "$JS.API." or "$JS.DOMAIN.API.". If it has neither prefix, rest is the subject.
 func cutAPI(subj string) (prefix, rest string, ok bool) {
 	if rest, ok = strings.CutPrefix(subj, api.Prefix); ok {
@@ -244,8 +269,23 @@ func (r *Request) declare(list []kind, subj string) {
 // Stream returns the name of the stream that the request is about, or "".
 func (r *Request) Stream() string { return r.stream }
 
-// Declared reports whether the request is of a known kind.
-func (r *Request) Declared() bool { return r.kind != nil }
+// Declared reports whether the request is of a known kind, whose declaration is complete.
+func (r *Request) Declared() bool { return r.kind != nil && (r.kind.secrets != 0 || !r.extension()) }
+
+// Secret reports whether the request's body and a successful reply must stay out of the audit advisory. Both do if the
+// request is not declared.
+func (r *Request) Secret() (request, reply bool) {
+	if !r.Declared() {
+		return true, true
+	}
+	return r.kind.secrets&inRequest != 0, r.kind.secrets&inReply != 0
+}
+
+// reveals reports whether the reply has values although the request's action is not to read.
+func (r *Request) reveals() bool {
+	_, reply := r.Secret()
+	return reply && r.kind.action != grant.Read
+}
 
 // extension reports whether the request is one of cleat's own ($JS.API.CLEAT). Permissions that were written for
 // nats-server do not anticipate those, so a permitted subject alone does not authorize them.

@@ -26,6 +26,11 @@ type Restriction struct {
 	Declare  bool               `json:"declare,omitempty"`   // the create or update must change nothing, except to enable transactions or key TTLs
 	ReadOnly bool               `json:"read_only,omitempty"` // with Declare: it may not enable them either
 
+	// KeepFlows is the permission that a leaf node's user lacks for a stream's configuration. The create or update is then
+	// permitted only if the stream already has the same flows. Releases before 0.10 ignore this field, so it is sent
+	// together with Declare and ReadOnly, which are stricter, and which it replaces on arrival.
+	KeepFlows string `json:"keep_flows,omitempty"`
+
 	// NameChunks makes the server give a snapshot's last chunk a reply subject too. The user's own server needs that
 	// subject to tell which stream a chunk belongs to, and so to authorize it.
 	NameChunks bool `json:"name_chunks,omitempty"`
@@ -45,7 +50,7 @@ const restrictionMark = "\x00cleat-restriction:"
 const restrictionBytesMax = 64 << 10
 
 func (x *Restriction) none() bool {
-	return x.Keys == nil && x.Owner == "" && x.Sender == "" && !x.Declare && !x.NameChunks && x.Buckets == nil && !x.OnlyBuckets
+	return x.Keys == nil && x.Owner == "" && x.Sender == "" && x.KeepFlows == "" && !x.Declare && !x.NameChunks && x.Buckets == nil && !x.OnlyBuckets
 }
 
 // Wrap returns a request's body with the restriction appended.
@@ -56,7 +61,13 @@ func (x *Restriction) Wrap(body []byte) []byte {
 	if !api.IsObject(body) { // Some handlers ignore a body that is not an object, and would miss the restriction.
 		body = []byte("{}")
 	}
-	text, _ := json.Marshal(x) // It holds only strings and numbers.
+	sent := *x
+	if x.Declare {
+		sent.KeepFlows = "" // A client could otherwise use it to lift Declare.
+	} else if x.KeepFlows != "" {
+		sent.Declare, sent.ReadOnly = true, true
+	}
+	text, _ := json.Marshal(&sent) // It holds only strings and numbers.
 	return slices.Concat(body, []byte(restrictionMark), text)
 }
 
@@ -69,6 +80,9 @@ func Unwrap(wrapped []byte) (body []byte, x Restriction) {
 	parsed := new(Restriction)
 	if len(text) > restrictionBytesMax || json.Unmarshal(text, parsed) != nil {
 		return body, Restriction{Keys: new(subject.Selection), Owner: "nobody", Declare: true, ReadOnly: true, Buckets: []grant.List{{}}, OnlyBuckets: true}
+	}
+	if parsed.KeepFlows != "" {
+		parsed.Declare, parsed.ReadOnly = false, false
 	}
 	return body, *parsed
 }

@@ -37,8 +37,9 @@ type Sender struct {
 	in             *broker.Account // where the message arrived
 	domain         string          // this server's JetStream domain
 
-	// remote is the API prefix of the bucket's domain if that is another domain. This server then does not know the
-	// bucket's configuration, and that domain's servers know only the permissions of the leaf connection.
+	// remote is the request's API prefix if the bucket is beyond a leaf connection; with an empty default_js_domain, that
+	// is api.Prefix. This server then does not know the bucket's configuration, and the bucket's servers know only the
+	// permissions of the leaf connection.
 	remote string
 
 	// relayed is set for a message that the server sent in a restricted account: a republished message, a delivery or a
@@ -86,17 +87,44 @@ func (c *Sender) route() *Sender {
 }
 
 // names returns a pattern as the sender's permissions name it. alias differs from name only for a leaf connection,
-// whose permissions may name this server's buckets with or without the domain.
+// whose permissions may name this server's buckets with or without the domain, and for an import, which may omit the
+// exporter's default domain.
 func (c *Sender) names(pattern string) (name, alias string) {
 	switch {
 	case c.remote != "" && strings.HasPrefix(pattern, "$JS.") && !strings.HasPrefix(pattern, api.Prefix):
 		pattern = c.in.Resolve(pattern)
 	case c.remote != "" && reserved(pattern):
-		pattern = inDomain(c.remote, pattern)
-	case c.remote == "" && c.Client != nil && c.IsLeaf() && c.domain != "":
+		name = inDomain(c.remote, pattern)
+		if c.foreign() && c.in.Resolve(pattern) == name {
+			return name, pattern
+		}
+		pattern = name
+	case c.remote == "" && c.Client != nil && c.IsLeaf() && !c.foreign() && c.domain != "":
 		return pattern, inDomain("$JS."+c.domain+".API.", pattern)
 	}
 	return pattern, pattern
+}
+
+// withoutHub removes the domain from a name, if the sender's account also reaches that domain without naming it. As at
+// the hub itself, a denial of the short name then covers both.
+func (c *Sender) withoutHub(name string) string {
+	if c.remote == "" || c.Client == nil {
+		return name
+	}
+	switch prefix, rest, ok := cutAPI(name); {
+	case !ok || !c.in.IsDefaultDomain(subject.Token(prefix, 2)):
+		return name
+	case strings.HasPrefix(rest, "$"):
+		return rest
+	default:
+		return api.Prefix + rest
+	}
+}
+
+// expectsHandler reports whether a remote request should get the answer that the handler would give this sender. That is
+// so unless a client of this server addresses another domain, for which it has permissions of their own.
+func (c *Sender) expectsHandler() bool {
+	return c.Client != nil && (c.withoutHub(c.remote) == api.Prefix || c.foreign() || c.IsLeaf())
 }
 
 // inDomain returns the subject of a request or key under a domain's API prefix.
@@ -114,10 +142,10 @@ func reserved(subj string) bool {
 
 // allows reports whether test, a check of the allow list, accepts the pattern under any of its names.
 func (c *Sender) allows(pattern string, test func(name string) bool) bool {
-	if c.foreign() {
-		return c.Account().Imports(c.in, pattern, test)
-	}
 	name, alias := c.names(pattern)
+	if c.foreign() {
+		return c.Account().Imports(c.in, name, test) || alias != name && c.Account().Imports(c.in, alias, test)
+	}
 	return !c.relayed && (test(name) || alias != name && test(alias))
 }
 
@@ -138,30 +166,42 @@ func (c *Sender) denied(pattern string) bool {
 		return len(c.listedWithin(pattern).Deny) > 0
 	}
 	name, alias := c.names(pattern)
+	alias = c.withoutHub(alias)
 	return c.rights.DeniesPublish(name) || alias != name && c.rights.DeniesPublish(alias)
 }
 
 // listedWithin returns the part of a pattern that the subject permissions and imports let the sender publish to.
 func (c *Sender) listedWithin(pattern string) (s subject.Selection) {
-	switch {
-	case c.relayed:
+	if c.relayed {
 		return s
-	case c.foreign():
-		return c.Account().ImportsWithin(c.in, pattern, c.rights.PublishWithin)
 	}
 	name, alias := c.names(pattern)
-	for _, name := range slices.Compact([]string{name, alias}) {
+	for _, as := range slices.Compact([]string{name, alias, c.withoutHub(alias)}) {
 		shared := strings.TrimPrefix(pattern, api.Prefix)
+		if !strings.HasSuffix(as, shared) { // The names differ in their domain.
+			_, shared, _ = cutAPI(pattern)
+		}
 		rename := func(to, list []string) []string {
 			for _, p := range list {
-				to = append(to, pattern[:len(pattern)-len(shared)]+p[len(name)-len(shared):])
+				to = append(to, pattern[:len(pattern)-len(shared)]+strings.TrimPrefix(p, strings.TrimSuffix(as, shared)))
 			}
 			return to
 		}
-		within := c.rights.PublishWithin(name)
-		s.Allow, s.Deny = rename(s.Allow, within.Allow), rename(s.Deny, within.Deny)
+		within := c.publishWithin(as)
+		s.Deny = rename(s.Deny, within.Deny)
+		if as == name || as == alias {
+			s.Allow = rename(s.Allow, within.Allow)
+		}
 	}
 	return s
+}
+
+// publishWithin is listedWithin for one name of a pattern.
+func (c *Sender) publishWithin(name string) subject.Selection {
+	if c.foreign() {
+		return c.Account().ImportsWithin(c.in, name, c.rights.PublishWithin)
+	}
+	return c.rights.PublishWithin(name)
 }
 
 // keys returns the subjects of a bucket on which a sender with grants may perform an action. The deny entries of the
@@ -254,7 +294,7 @@ func (c *Sender) listedRead(o *api.StreamSource, filter string) bool {
 		return c.listed(subj) && (c.grants == nil || !strings.HasPrefix(subj, "$KV."))
 	}
 	if o.Consumer != nil {
-		return (c.remote != "" || c.maySubscribe(o.Consumer.DeliverSubject)) && mayAsk("CONSUMER.RESET."+o.Name+"."+o.Consumer.Name)
+		return (c.remote != "" && !c.expectsHandler() || c.maySubscribe(o.Consumer.DeliverSubject)) && mayAsk("CONSUMER.RESET."+o.Name+"."+o.Consumer.Name)
 	}
 	return slices.ContainsFunc(readRequests(o.Name, filter, o.External != nil), mayAsk)
 }
