@@ -126,9 +126,13 @@ func (t *s3Target) list(ctx context.Context, dir string) (all []dirEntry, err er
 }
 
 func (t *s3Target) remove(ctx context.Context, name string) error {
-	return t.explain("delete", name, t.do(func(c *minio.Client) error {
+	err := t.do(func(c *minio.Client) error {
 		return c.RemoveObject(ctx, t.bucket, t.key(name), minio.RemoveObjectOptions{})
-	}))
+	})
+	if minio.ToErrorResponse(err).Code == minio.NoSuchKey { // Google Cloud Storage reports a missing object; AWS does not.
+		return nil
+	}
+	return t.explain("delete", name, err)
 }
 
 // versioned reports whether the bucket is known to keep deleted objects.
