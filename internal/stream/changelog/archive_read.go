@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -61,6 +62,10 @@ func (a *Archive) Get(subj string, at Moment) (found Record, ok bool) {
 			found, ok = *rec, true
 			return false
 		}
+		if a.leftMarker(rec) { // The key ended at that deadline, although its older revisions went only with the marker.
+			stored = 0
+			return false
+		}
 		return !rec.Is(Oldest) || rec.After > at.Seq // Otherwise all older revisions were removed before this one.
 	})
 	if ok || stored == 0 {
@@ -68,6 +73,15 @@ func (a *Archive) Get(subj string, at Moment) (found Record, ok bool) {
 	}
 	found.Message, ok = a.load(stored)
 	return found, ok
+}
+
+// leftMarker reports whether a record has expired as the newest of several revisions, and was replaced by a marker.
+func (a *Archive) leftMarker(rec *Record) bool {
+	if !rec.Is(Expired) || rec.Is(Oldest) {
+		return false
+	}
+	next := a.Revision(rec.After + 1)
+	return next.Subject == rec.Subject && header.IsExpiryMarker(next.Header)
 }
 
 // Revision returns the message with a revision from the engine or the archive, or the zero value. An erased message has
