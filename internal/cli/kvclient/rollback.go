@@ -34,6 +34,8 @@ type Rollback struct {
 	seen    uint64                   // the newest revision of the filter at the preview
 	agedOut bool                     // the bucket's TTL is the reason for a skip
 	ttls    map[string]time.Duration // by key; see api.PastEntry.TTL
+	renewed map[string]bool          // the keys that get the bucket's TTL as their own, so that they inherit no other
+	equal   []*api.PastEntry         // the current entries that Equal counts, if the bucket may evict them
 	made    time.Time
 	config  *jetstream.StreamConfig
 }
@@ -171,7 +173,7 @@ func (c Past) planWhole(ctx context.Context, b *natskv.Bucket, filter string, th
 // plan computes the changes.
 func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Rollback {
 	// In a bucket with the keep_ttl setting, a write without a TTL inherits the TTL of the value that it replaces.
-	inherits := cfg.Metadata[api.MetadataKeepTTL] == "true" && cfg.MaxAge == 0
+	inherits := cfg.Metadata[api.MetadataKeepTTL] == "true"
 	ephemeral := (&api.StreamConfig{Metadata: cfg.Metadata}).EphemeralFilters()
 	pairs := make(map[string][2]*api.PastEntry, len(now))
 	for side, entries := range [][]api.PastEntry{then, now} {
@@ -181,7 +183,7 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 			pairs[entries[i].Key] = pair
 		}
 	}
-	plan := &Rollback{ttls: make(map[string]time.Duration), config: cfg, Matched: len(pairs)}
+	plan := &Rollback{ttls: make(map[string]time.Duration), renewed: make(map[string]bool), config: cfg, Matched: len(pairs)}
 	for _, key := range slices.Sorted(maps.Keys(pairs)) {
 		was, is := pairs[key][0], pairs[key][1]
 		had, has := was != nil && !was.Deleted, is != nil && !is.Deleted
@@ -190,6 +192,9 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 		case !had && !has, strings.Contains(key, "._cleat."): // Such keys are the state of locks and transactions.
 		case had && has && !was.Erased && bytes.Equal(was.Value, is.Value):
 			plan.Equal++
+			if evictsOldest(cfg) {
+				plan.equal = append(plan.equal, is)
+			}
 		case had && was.Erased:
 			skip("purged")
 		case had && was.Leased, has && is.Leased:
@@ -207,6 +212,8 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 				change.After = append([]byte{}, was.Value...)
 				if was.TTL != 0 {
 					plan.ttls[key] = was.TTL
+				} else if inherits && has && is.TTL != 0 && cfg.MaxAge > 0 {
+					plan.renewed[key] = true
 				} else if inherits && has && is.TTL > 0 {
 					plan.ttls[key] = -1
 				}

@@ -42,7 +42,8 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 		}
 		attempted, err := writeParts(ctx, x.commit, pending[:firstShape], pending[firstShape:])
 		if err == nil {
-			return append(results, attempted...), nil
+			results = append(results, attempted...)
+			return results, c.checkEvicted(ctx, b, plan, results)
 		}
 		done := slices.IndexFunc(attempted, func(r ChangeResult) bool { return r.Err != nil })
 		results = append(results, attempted[:done]...)
@@ -58,12 +59,15 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 func (plan *Rollback) ttlHeader(key string) (string, error) {
 	ttl := plan.ttls[key]
 	switch {
+	case plan.renewed[key]:
+		ttl = plan.config.MaxAge
 	case ttl == 0:
 		return "", nil
 	case ttl < 0:
 		return "never", nil
+	default:
+		ttl -= time.Since(plan.made)
 	}
-	ttl -= time.Since(plan.made)
 	if ttl <= 0 {
 		return "", &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("the earlier value of %s expired after the rollback was previewed", key)}
 	}

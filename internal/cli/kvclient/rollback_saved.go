@@ -39,6 +39,7 @@ func (c Past) planFromSaved(ctx context.Context, b *natskv.Bucket, filter string
 		e := found.(*Entry)
 		now = append(now, api.PastEntry{Key: e.Key(), Revision: e.Revision(), Created: e.Created(), Value: e.Value(),
 			Deleted: !e.entry.Exists(), Leased: e.Leased, TTL: header.ParseTTL(e.TTL)})
+		now[len(now)-1].Age(b.Info.Config.MaxAge, b.Info.TimeStamp)
 		return nil
 	})
 	if err != nil {
