@@ -16,7 +16,7 @@ func (k *kvCommand) backupCommand() *cobra.Command {
 		Use:   "backup <bucket> <directory>",
 		Short: "Back up one bucket to a directory, in the nats tool's format",
 		Long: `Writes a consistent backup of a bucket to a new directory, including its history and timestamps. The format is that
-of "nats stream backup", so the nats tool can restore it too.
+of "nats stream backup", so the nats tool can restore it too. The keys of a mirror cannot be restored, so back up its origin.
 
 Prefer "cleat backup create", which backs up a whole account, continuously if you wish.`,
 		Example: `  cleat kv backup CONFIG ./config-backup`,
@@ -36,7 +36,9 @@ Prefer "cleat backup create", which backs up a whole account, continuously if yo
 				return r.out.Object(b)
 			}
 			r.out.Printf("Backup of bucket %s: %d values, %s in %s\n", b.Bucket, b.Values, cli.Bytes(uint64(b.Bytes)), b.Directory)
-			note("restore it with cleat backup restore; to back up the whole account, use cleat backup create")
+			if !b.Mirror {
+				note("restore it with cleat backup restore; to back up the whole account, use cleat backup create")
+			}
 			return nil
 		}),
 	}

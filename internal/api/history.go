@@ -152,6 +152,9 @@ type Lineage struct {
 	Sources  map[string]SourcePosition `json:"sources,omitempty"` // by StreamSource.Key
 
 	KeyEndFrom uint64 `json:"key_end_from,omitempty"` // see StreamInfo
+
+	// SourceKeyEnds holds the KeyEndFrom of each origin, including those of removed sources.
+	SourceKeyEnds map[string]uint64 `json:"source_key_ends,omitempty"`
 }
 
 // OriginUnknown is the SourcePosition.Origin of a position that was derived from the copied messages.

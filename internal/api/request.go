@@ -282,4 +282,7 @@ type StreamRestoreResponse struct {
 	Header
 	DeliverSubject string `json:"deliver_subject"`
 	Part           bool   `json:"cleat_part,omitempty"` // it is taken as a part; servers that know of none do not say so
+
+	// MaxBytes is set if the server has raised the size limit for the restore, to the size in the request's State.
+	MaxBytes int64 `json:"cleat_max_bytes,omitempty"`
 }

@@ -132,6 +132,7 @@ type StreamInfo struct {
 	KeyCounts *KeyCounts  `json:"key_counts,omitempty"` // only on request, and once they are known
 
 	History *History `json:"cleat_history,omitempty"` // nil from other servers; see History.OrFirst
+	Applied *Applied `json:"cleat_applied,omitempty"` // nil before 0.10
 
 	// KeyEndFrom is the first revision of a bucket whose expiry ends its key, if it is the key's newest. After an earlier
 	// one expires without a marker, the previous revision is the key's value again. It is 0 if that holds for all.

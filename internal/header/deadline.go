@@ -27,7 +27,7 @@ func Deadline(block []byte, stored int64) int64 {
 // WithDeadline returns a block from which CutDeadline recovers the given block and deadline. That is usually the block
 // itself. A writer's own ExactDeadline header is preceded by the true one, so it has no effect.
 func WithDeadline(block []byte, stored, deadline int64) []byte {
-	if own, _ := CutLeading(block, ExactDeadline); own == nil && Deadline(block, stored) == deadline {
+	if !bytes.Contains(block, []byte(ExactDeadline)) && Deadline(block, stored) == deadline {
 		return block
 	}
 	return Prepend(Canonical(block), ExactDeadline, strconv.FormatInt(deadline, 10))

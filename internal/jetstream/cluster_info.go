@@ -164,6 +164,7 @@ func (c streamCall) describe(cs *cluster.Stream) *api.StreamInfo {
 	}
 	if m := cs.Machine(); m != nil {
 		describeState(m, info)
+		info.Applied.Time = cs.LogTime() // Unlike TimeStamp, it follows the state.
 		info.Window = m.WindowInfo(info.TimeStamp.UnixNano())
 	}
 	info.State.Consumers = consumers

@@ -82,12 +82,13 @@ func (c *call) streamRestore() {
 		c.svc.backups.restores.add(key, -1)
 		c.svc.backups.end(c.tenant())
 	}
+	restoring := restoringConfig(&cfg, req.State.Bytes)
 	begin := func(cs *cluster.Stream, usable bool, err error) {
 		switch {
 		case errors.Is(err, api.ErrStreamNameExists), err == nil && !usable:
 			c.refuse(api.ErrRestoreNameInUse)
 		case err != nil:
-			c.failed(err)
+			c.failed(explainRaise(err, &cfg, restoring))
 		default:
 			go newRestore(c, cs, &cfg, &req, id).run(end)
 			return
@@ -95,11 +96,11 @@ func (c *call) streamRestore() {
 		end()
 	}
 	if req.ReplaceEmpty {
-		c.replaceEmpty(&cfg, begin)
+		c.replaceEmpty(restoring, begin)
 		return
 	}
 	if req.Part == nil {
-		c.svc.cluster.CreateStream(account, cfg.ForRestore(), c.streamLimits(&cfg), begin)
+		c.svc.cluster.CreateStream(account, restoring, c.streamLimits(&cfg), begin)
 		return
 	}
 	c.svc.cluster.FindStream(account, cfg.Name, func(cs *cluster.Stream, err error) {
@@ -118,6 +119,7 @@ type restore struct {
 	cfg    *api.StreamConfig // what the stream will be
 	state  *api.StreamState  // what it was
 	part   *api.RestorePart  // nil: the backup is the whole stream
+	exact  bool              // all servers understand stream.KindRestoredExact
 	sub    *broker.Sub
 	budget *restoreBudget
 	pieces chan piece
@@ -125,7 +127,8 @@ type restore struct {
 
 	// Of the goroutine that reads the archive.
 	last      uint64 // the last sequence proposed
-	nameless  int    // messages left out, since no client could read them
+	size      restoredSize
+	nameless  int // messages left out, since no client could read them
 	buf       []byte
 	consumers []*backup.Consumer
 	lineage   api.Lineage
@@ -164,6 +167,8 @@ func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.Str
 	if r.part != nil {
 		r.last = r.part.After
 	}
+	r.exact = c.svc.cluster.Understands(meta.FormatCopies)
+	r.size.rules = stream.NewRules(cfg)
 	r.ctx, r.stop = context.WithCancel(c.svc.backups.ctx)
 	r.budget = &restoreBudget{r: r, tenant: c.tenant(), account: c.account.broker.Name()}
 	r.sub = c.account.broker.SubscribeWide("$JS.SNAPSHOT.RESTORE."+cs.Name()+"."+id, "", func(m *broker.Msg) {
@@ -189,7 +194,7 @@ func (r *restore) run(end func()) {
 	defer r.budget.close()
 	defer r.stop()
 	defer r.sub.Close()
-	c.respond(&api.StreamRestoreResponse{Header: c.header(), DeliverSubject: r.sub.Subject(), Part: r.part != nil})
+	c.respond(&api.StreamRestoreResponse{Header: c.header(), DeliverSubject: r.sub.Subject(), Part: r.part != nil, MaxBytes: r.raisedLimit()})
 	begun := time.Now().UTC()
 	c.adviseBackup(r.cs.Name(), "RESTORE_CREATE", "restore_create", &streamAdvisory{})
 
@@ -221,6 +226,7 @@ func (r *restore) run(end func()) {
 		streamCall{r.answer(reply)}.configured(r.cs, false, nil)
 		return
 	}
+	r.keepRaisedLimit()
 	decided := make(chan struct{})
 	c.svc.cluster.UpdateStream(c.account.broker.Name(), r.cfg, c.streamLimits(r.cfg), func(cs *cluster.Stream, err error) {
 		defer close(decided)
@@ -430,7 +436,17 @@ func (r *restore) Message(m *storage.Message) error {
 		r.nameless++
 		return nil
 	}
-	return r.propose(&stream.Restored{Prev: r.last, Seq: m.Seq, Time: m.Time, Subject: m.Subject, Header: m.Header, Data: m.Data})
+	m.Expires = backup.Deadline(m.Expires, stream.DerivedDeadline(r.cfg, m))
+	r.weigh(m)
+	restored := &stream.Restored{Prev: r.last, Seq: m.Seq, Time: m.Time, Subject: m.Subject, Header: m.Header, Data: m.Data}
+	if !r.exact {
+		return r.propose(restored)
+	}
+	// Only an archive with a history is known to hold exactly the stream's messages. In others, rollups may have work left.
+	rollsUp := r.part != nil || r.lineage.History == nil
+	r.last = m.Seq
+	r.buf = stream.AppendRestoredExact(r.buf[:0], restored, m.Expires, rollsUp)
+	return r.offer(r.buf, anyRefusal)
 }
 
 // omits reports whether a message was removed in a way that left no trace in the archive, or is restored already.

@@ -1,12 +1,17 @@
 package jetstream
 
 import (
+	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -15,10 +20,13 @@ import (
 func describeState(m *stream.Stream, info *api.StreamInfo) {
 	_ = m.View(func(r storage.Reader) { // A failed read stops the replica, and leaves the positions out.
 		info.State, info.History = stream.StateOf(r), m.History()
+		info.Applied = &api.Applied{Config: m.ConfigRevision()}
+		info.Applied.NextExpiry, _ = m.NextDeadline()
 		if len(info.Sources) == 0 || len(info.Sources) != len(info.Config.Sources) {
 			return
 		}
 		if l, err := m.Lineage(r); err == nil {
+			info.Applied.SourceKeyEnds = l.SourceKeyEnds
 			for i, source := range info.Config.Sources {
 				info.Sources[i].Position = new(l.Sources[source.Key()])
 			}
@@ -39,6 +47,9 @@ func (r *restore) recordLineage() error {
 		h.Branch = min(r.lineage.Revision, r.last)
 		h.Skipped = r.last - h.Branch
 	}
+	if err := r.recordKeyEnds(); err != nil {
+		return err
+	}
 	for _, source := range r.cfg.Sources {
 		p := r.lineage.Sources[source.Key()]
 		if p.Origin == 0 || p.Revision > stream.SeqMax || p.History != nil && !p.History.Valid() {
@@ -52,10 +63,29 @@ func (r *restore) recordLineage() error {
 	return r.offer((&stream.Branch{History: *h}).Encode(), anyRefusal)
 }
 
+// recordKeyEnds makes a restored bucket end the keys that its original would. Without a switch in the backup, the rule
+// covers only the revisions after the restore.
+func (r *restore) recordKeyEnds() error {
+	l := &r.lineage
+	if !r.exact || l.KeyEndFrom == 0 || !kv.IsBucket(r.cfg.Name) {
+		return nil
+	}
+	for _, source := range slices.Sorted(maps.Keys(l.SourceKeyEnds)) {
+		if len(source) > 3*api.SubjectBytesMax { // A name and two subjects.
+			return fmt.Errorf("%w: a source has a name of %d bytes", backup.ErrArchive, len(source))
+		}
+		origin := stream.Origin{Rules: api.OriginRules{KeyEndFrom: l.SourceKeyEnds[source]}}
+		if err := r.offer(stream.EncodeOrigin(source, origin), anyRefusal); err != nil {
+			return err
+		}
+	}
+	return r.offer(stream.EncodeKeyEnd(l.KeyEndFrom), anyRefusal)
+}
+
 // replaceEmpty creates the stream of a restore in the place of one that was never written to, if there is one. The old
 // stream's own log decides whether it is empty, and refuses writes from then on. The meta group then exchanges the two
 // in one command, so that no client can declare the stream in between. If this server dies between the two steps, the
-// restoreReaper deletes the old stream.
+// restoreReaper deletes the old stream. cfg is a restoringConfig.
 func (c *call) replaceEmpty(cfg *api.StreamConfig, done func(cs *cluster.Stream, created bool, err error)) {
 	cl, account, limits := c.svc.cluster, c.account.broker.Name(), c.streamLimits(cfg)
 	cl.FindStream(account, cfg.Name, func(old *cluster.Stream, err error) {
@@ -63,13 +93,13 @@ func (c *call) replaceEmpty(cfg *api.StreamConfig, done func(cs *cluster.Stream,
 		case err != nil:
 			done(nil, false, err)
 		case old == nil, old.Config().Restoring():
-			cl.CreateStream(account, cfg.ForRestore(), limits, done)
+			cl.CreateStream(account, cfg, limits, done)
 		case !cl.Understands(meta.FormatHistories):
 			done(nil, false, api.ErrRestore.With("an empty stream cannot be replaced until all servers are upgraded"))
 		default:
 			token := stream.RetiredForGood + 1 + rand.Uint64()>>1
 			replace := func() {
-				cl.ReplaceStream(old, cfg.ForRestore(), limits, func(cs *cluster.Stream, created bool, err error) {
+				cl.ReplaceStream(old, cfg, limits, func(cs *cluster.Stream, created bool, err error) {
 					if cluster.Refusal(err) == nil { // It is replaced, or still may be.
 						done(cs, created, err)
 						return

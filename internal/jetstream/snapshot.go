@@ -122,7 +122,7 @@ func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.Strea
 	begun := time.Now().UTC()
 	c.adviseBackup(cs.Name(), "SNAPSHOT_CREATE", "snapshot_create", &streamAdvisory{State: &state})
 	w.awaitSubscriber()
-	err := writeArchive(w, m, frozen, &state, consumers)
+	err := writeArchive(w, m, frozen, &cfg, &state, consumers)
 	if err == nil && len(w.buf) > 0 {
 		err = w.send(c.request.NameChunks) // As on nats-server, the last chunk needs no confirmation.
 	}
@@ -172,7 +172,7 @@ func stateOfConsumer(acks *consumer.Acks) (s backup.ConsumerState) {
 	return s
 }
 
-func writeArchive(to *chunks, m *stream.Stream, frozen storage.Frozen, state *api.StreamState, consumers []*backup.Consumer) error {
+func writeArchive(to *chunks, m *stream.Stream, frozen storage.Frozen, cfg *api.StreamConfig, state *api.StreamState, consumers []*backup.Consumer) error {
 	at := state.LastTime.UnixNano()
 	lineage, err := m.Lineage(frozen)
 	if err != nil {
@@ -187,7 +187,12 @@ func writeArchive(to *chunks, m *stream.Stream, frozen storage.Frozen, state *ap
 			return err
 		}
 	}
-	if err := frozen.Walk(w.Message, func(string, []byte) error { return nil }); err != nil {
+	write := func(stored *storage.Message) error {
+		saved := *stored
+		saved.Expires = backup.RecordDeadline(stored.Expires, stream.DerivedDeadline(cfg, stored))
+		return w.Message(&saved)
+	}
+	if err := frozen.Walk(write, func(string, []byte) error { return nil }); err != nil {
 		return err
 	}
 	return w.Close()

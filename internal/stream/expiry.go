@@ -308,16 +308,16 @@ func needsMarker(block []byte) bool {
 		!bytes.Equal(header.Get(block, header.Operation), []byte("PURGE"))
 }
 
+func expiryMarkerHeader(ttl time.Duration) []byte {
+	return []byte(header.Line + header.MarkerReason + ": MaxAge\r\n" + header.TTL + ": " + ttl.String() + "\r\n" + header.Rollup + ": sub\r\n\r\n")
+}
+
 // storeMarker stores a marker for a subject whose last message has expired, and adds its republished copy to r. The
 // marker itself expires without leaving another one.
 func (a *apply) storeMarker(subj string, r *Result) error {
 	ttl := a.set.Config.SubjectDeleteMarkerTTL
-	block := header.Line +
-		header.MarkerReason + ": MaxAge\r\n" +
-		header.TTL + ": " + ttl.String() + "\r\n" +
-		header.Rollup + ": sub\r\n\r\n"
 	p := &publish{
-		publishParts: publishParts{header: []byte(block)},
+		publishParts: publishParts{header: expiryMarkerHeader(ttl)},
 		name:         subj,
 		parsed:       &header.Parsed{},
 		ttl:          messageTTL{after: ttl},

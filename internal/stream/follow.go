@@ -94,6 +94,7 @@ func (s *Stream) Lineage(r storage.Reader) (*api.Lineage, error) {
 		return l, nil
 	}
 	l.History, l.Sources = own.History.OrFirst(s.Created()), make(map[string]api.SourcePosition, len(set.sources))
+	l.SourceKeyEnds = sourceKeyEnds(r)
 	for key := range set.sources { // order: each is independent
 		f, err := followedOf(r, key)
 		if err != nil {

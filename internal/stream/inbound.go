@@ -61,7 +61,7 @@ func (p *Proposal) Check(cfg *api.StreamConfig) *api.Error {
 		return api.ErrStoreFailed.With(err)
 	}
 	for _, m := range all {
-		if problem := m.problem(cfg, kind == KindRestored); problem != "" {
+		if problem := m.problem(cfg, kind == KindRestored || kind == KindRestoredExact); problem != "" {
 			return api.ErrStoreFailed.With(fmt.Sprintf("message %d: %s", m.seq, problem))
 		}
 	}

@@ -89,13 +89,21 @@ func (a *apply) saveLifetimes(l Lifetimes) {
 
 // endsKey reports whether the rule covers a revision. A sourced one must also be covered in its origin.
 func (a *apply) endsKey(m *storage.Message) bool {
+	return keyEndCovers(m, a.set.Lifetimes.KeyEndFrom, func(source string) (uint64, bool) {
+		o, known := originOf(a.tx, source)
+		return o.Rules.KeyEndFrom, known
+	})
+}
+
+// keyEndCovers is endsKey, given the switches of the bucket and of its sources' origins.
+func keyEndCovers(m *storage.Message, from uint64, inOrigin func(source string) (from uint64, known bool)) bool {
 	covers := func(from, seq uint64) bool { return from != 0 && seq >= from }
-	if !covers(a.set.Lifetimes.KeyEndFrom, m.Seq) {
+	if !covers(from, m.Seq) {
 		return false
 	}
 	if source, ok := sourceOf(m.Header); ok {
-		if o, known := originOf(a.tx, source.key); known {
-			return covers(o.Rules.KeyEndFrom, source.seq)
+		if from, known := inOrigin(source.key); known {
+			return covers(from, source.seq)
 		}
 	}
 	return true

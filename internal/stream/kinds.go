@@ -129,6 +129,11 @@ const (
 	KindOrigin         Kind = 92 // record the terms of a mirror or source: | JSON of originCommand |
 	KindMirroredTimed  Kind = 93 // KindMirrored with the origin's deadline: | deadline varint | as KindMirrored |
 	KindCountAllowance Kind = 94 // take the next step in counting the allowance of a copy
+
+	// KindRestoredExact is KindRestored with the message's deadline. It gives no lease to a message that a source has copied.
+	//
+	//	| rolls up 1 | deadline varint | as KindRestored |
+	KindRestoredExact Kind = 100
 )
 
 // kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
@@ -260,6 +265,8 @@ func init() {
 		KindMirroredTimed: {name: "MirroredTimed", format: 16, imported: timedMessage, auxiliary: mirrorGrowth,
 			apply: decoded(decodeMirroredTimed, (*apply).mirrored)},
 		KindCountAllowance: {name: "CountAllowance", format: 16, stores: never, apply: (*apply).applyCountAllowance},
+		KindRestoredExact: {name: "RestoredExact", format: 16, imported: restoredMessage,
+			apply: decoded(decodeRestoredExact, (*apply).restored)},
 	}
 }
 

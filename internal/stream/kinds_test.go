@@ -36,6 +36,7 @@ func exampleCommands() [][]byte {
 		EncodePurge(some),
 		EncodeCompare(),
 		AppendRestored(nil, &Restored{Prev: 1, Seq: SeqMax + 1, Time: 3, Subject: key, Header: hdr, Data: value}),
+		AppendRestoredExact(nil, &Restored{Prev: 1, Seq: 2, Time: 3, Subject: key, Data: value}, 4, true),
 		EncodeBatch(member),
 		EncodeScheduled(&Scheduled{Schedule: Schedule{Subject: key, Seq: 1}, Fire: true, Next: 2, BytesMax: 3}),
 		EncodeFast(true, member),

@@ -44,7 +44,7 @@ func (a *apply) applyOrigin(body []byte, r *Result) error {
 	if err := json.Unmarshal(body, &c); err != nil {
 		return fmt.Errorf("%w: %w", errCommand, err)
 	}
-	if !a.set.isBucket() || !a.set.sources[c.Source] && a.set.Config.Mirror == nil {
+	if !a.set.isBucket() || !a.set.sources[c.Source] && a.set.Config.Mirror == nil && !a.set.Config.Restoring() {
 		r.Err = api.ErrBadRequest
 		return nil
 	}

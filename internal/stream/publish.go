@@ -365,7 +365,7 @@ func (p *publish) put(a *apply, msg *storage.Message) (err error) {
 
 // makeRoom removes the older messages that the new one replaces.
 func (a *apply) makeRoom(p *publish, seq uint64) error {
-	if p.rollup != rollupNone && a.logsRollup(p) {
+	if p.rollup != rollupNone && a.logsRollup(p) || p.rollup == rollupNone && a.trimsLate(p) {
 		defer a.logRemovals()()
 	}
 	switch p.rollup {

@@ -108,11 +108,15 @@ func (a *apply) evict(limit uint64) (done bool, err error) {
 	}
 	for ; ; limit-- {
 		st := a.tx.State()
-		over := c.MaxMsgs > 0 && st.Msgs > uint64(c.MaxMsgs) || c.MaxBytes > 0 && a.usedBytes() > uint64(c.MaxBytes) && !a.allowance.counting()
+		bytes := a.usedBytes()
+		if a.allowance.counting() { // The size is not known yet.
+			bytes = 0
+		}
+		over := a.set.evicts(st.Msgs, bytes)
 		if !over || limit == 0 {
 			return !over, nil
 		}
-		if a.allowance != nil { // A backup follower cannot compute these evictions.
+		if a.allowance != nil || a.expiresLate() { // A backup follower cannot compute these evictions.
 			a.reportRemoved(st.FirstSeq)
 		}
 		if n, err := a.removeFirst(nil, 0, 1); err != nil || n == 0 {

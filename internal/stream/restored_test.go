@@ -2,9 +2,12 @@ package stream
 
 import (
 	"testing"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
 // restore offers a message of a backup with its sequence as its time, and returns the refusal.
@@ -49,4 +52,46 @@ func TestRestoreKeepsSequencesAndTimes(t *testing.T) {
 	if r := w.apply(AppendPublish(nil, "o.x", nil, nil))[0]; r.Err != nil || r.Seq != 13 {
 		t.Fatalf("%+v: does not go on behind the backup", r)
 	}
+}
+
+func TestExactRestoreDecidesNothingAgain(t *testing.T) {
+	w, own, foreign := newWorld(t), api.LeaseID(1, time.Minute), api.LeaseID(2, time.Minute)
+	w.bucket(true, func(c *api.StreamConfig) {
+		c.Metadata = map[string]string{api.MetadataRestoring: "true"}
+		c.MaxMsgsPerSubject, c.AllowRollup, c.AllowMsgTTL, c.SubjectDeleteMarkerTTL = 5, true, true, time.Hour
+	})
+	saved := []storage.Message{
+		{Subject: "a.k", Header: headerLines("Nats-TTL: 1s")},
+		{Subject: "a.k", Header: headerLines("Nats-TTL: 1s"), Expires: 77},
+		{Subject: "a.k", Header: headerLines("Nats-Rollup: sub"), Expires: storage.NeverExpires},
+		{Subject: "a.own", Header: headerLines("Cleat-Lease: " + own)},
+		{Subject: "a.copied", Header: headerLines("Cleat-Lease: " + foreign + "\r\nNats-Stream-Source: O 1 > > a.copied")},
+	}
+	for i, m := range saved {
+		w.apply(AppendRestoredExact(nil, &Restored{Prev: uint64(i), Seq: uint64(i + 1), Time: 1, Subject: m.Subject, Header: m.Header}, m.Expires, false))
+	}
+	w.restart()
+	for i, want := range saved {
+		if m, err := w.engine.Load(uint64(i + 1)); err != nil || m.Expires != want.Expires || string(m.Header) != string(want.Header) {
+			t.Errorf("message %d expires at %d and has the header %q: %v", i+1, m.Expires, m.Header, err)
+		}
+	}
+	if got := w.s.Leases().Append(nil); len(got) != 1 || got[0].ID != own {
+		t.Errorf("restored leases: %+v", got)
+	}
+}
+
+// A marker that is written late, after an outage, must not let a read of the past find the key's previous value.
+func TestPastBetweenDeadlineAndMarker(t *testing.T) {
+	config := retainConfig(5, "1h")
+	config.SubjectDeleteMarkerTTL = time.Second
+	w := newRetainWorld(t, "memory", config)
+	w.put("k.a", "", "replaced")
+	w.put("k.a", header.Line+"Nats-TTL: 2s\r\n\r\n", "current")
+	written := w.twin.now
+	w.twin.now += time.Minute
+	w.apply(EncodeExpire())
+	a := changelog.OpenArchive(w.engine)
+	w.compare(a, a.MomentAt(int64(written+time.Second)), map[string]string{"k.a": "2=current"})
+	w.compare(a, a.MomentAt(int64(written+3*time.Second)), nil)
 }

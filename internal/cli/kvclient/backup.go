@@ -14,8 +14,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/storage"
 )
 
 // A backup is a directory of two files, in the format of "nats stream backup" and "nats stream restore".
@@ -30,6 +32,7 @@ type BackupResult struct {
 	Values    uint64 `json:"values"`
 	Bytes     int64  `json:"bytes"`
 	Directory string `json:"directory"`
+	Mirror    bool   `json:"-"`
 }
 
 // backupInfo is the content of backup.json, which the server sends before the archive.
@@ -40,8 +43,14 @@ type backupInfo struct {
 
 // Backup writes a consistent backup of a bucket to the new directory dir. On failure it removes the directory.
 func (c Client) Backup(ctx context.Context, bucket, dir string) (_ *BackupResult, err error) {
-	if _, err := c.JS.KeyValue(ctx, bucket); err != nil {
+	b, err := natskv.Open(ctx, c.JS, bucket)
+	if err != nil {
 		return nil, Explain(err, bucket, "")
+	}
+	mirror := b.Info.Config.Mirror
+	if mirror != nil && c.Warn != nil {
+		c.Warn(fmt.Sprintf("bucket %s is a mirror, so cleat will not restore its keys from this backup; back up its origin, %s, instead",
+			bucket, kv.Label(mirror.Name)))
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"give a new directory whose parent exists"}}
@@ -65,7 +74,7 @@ func (c Client) Backup(ctx context.Context, bucket, dir string) (_ *BackupResult
 		enc.SetIndent("", "  ")
 		return enc.Encode(info)
 	})
-	return &BackupResult{bucket, info.State.Msgs, size, dir}, err
+	return &BackupResult{bucket, info.State.Msgs, size, dir, mirror != nil}, err
 }
 
 // writeSynced creates a private file, fills it and fsyncs it.
@@ -88,7 +97,7 @@ type RestoreOptions struct {
 
 // Restore creates a bucket from the backup in dir and returns its name.
 func (c Client) Restore(ctx context.Context, dir string, o RestoreOptions) (bucket string, err error) {
-	name, request, err := restoreRequest(dir, o)
+	name, limit, request, err := restoreRequest(dir, o)
 	if err != nil {
 		return "", err
 	}
@@ -108,7 +117,18 @@ func (c Client) Restore(ctx context.Context, dir string, o RestoreOptions) (buck
 			"the bucket needs more replicas, or other placement tags, than the servers offer",
 			"restore it with one replica on any server: cleat kv restore " + cli.Words(dir) + " --replicas 1 --no-placement"}}
 	}
+	if err == nil && limit > 0 && c.Warn != nil {
+		if b, err := natskv.Open(ctx, c.JS, bucket); err == nil && b.Info.Config.MaxBytes > limit {
+			c.Warn(RaisedLimit(name, limit, b.Info.Config.MaxBytes))
+		}
+	}
 	return bucket, Explain(err, bucket, "")
+}
+
+// RaisedLimit says that a restored stream keeps a higher size limit than its backup has.
+func RaisedLimit(stream string, from, to int64) string {
+	return fmt.Sprintf("the size limit of %s stays raised from %d to %d bytes, so that all of its messages fit; "+
+		"programs that declare it must use the new limit", kv.Label(stream), from, to)
 }
 
 // Unplaceable reports whether a stream was refused because the servers cannot hold its replicas.
@@ -118,21 +138,21 @@ func Unplaceable(err error) bool {
 }
 
 // restoreRequest reads the backup's description and applies the overrides. Unknown fields are preserved.
-func restoreRequest(dir string, o RestoreOptions) (stream string, request []byte, err error) {
+func restoreRequest(dir string, o RestoreOptions) (stream string, maxBytes int64, request []byte, err error) {
 	path := filepath.Join(dir, backupMeta)
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return "", nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"give a directory that cleat kv backup or nats stream backup created",
+		return "", 0, nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"give a directory that cleat kv backup or nats stream backup created",
 			"if cleat backup create wrote it: cleat backup restore " + cli.Words(dir)}}
 	}
 	var meta, config map[string]any
 	d := json.NewDecoder(bytes.NewReader(data))
 	d.UseNumber() // Durations and sizes do not fit a float64.
 	if err := d.Decode(&meta); err != nil {
-		return "", nil, fmt.Errorf("%s: %w", path, err)
+		return "", 0, nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if config, _ = meta["config"].(map[string]any); config == nil {
-		return "", nil, fmt.Errorf("%s has no stream configuration", path)
+		return "", 0, nil, fmt.Errorf("%s has no stream configuration", path)
 	}
 	if o.Replicas > 0 {
 		config["num_replicas"] = o.Replicas
@@ -143,8 +163,37 @@ func restoreRequest(dir string, o RestoreOptions) (stream string, request []byte
 		config["placement"] = p
 	}
 	stream, _ = config["name"].(string)
+	limit, _ := config["max_bytes"].(json.Number)
+	maxBytes, _ = limit.Int64() // The server reports an invalid one.
+	// The server makes room for the declared size, and nats-server counts fewer bytes for a message in memory.
+	if state, ok := meta["state"].(map[string]any); ok && maxBytes > 0 && config["storage"] == "memory" {
+		if state["bytes"], err = measureArchive(dir, stream); err != nil {
+			return "", 0, nil, err
+		}
+	}
 	request, err = json.Marshal(meta)
-	return stream, request, err
+	return stream, maxBytes, request, err
+}
+
+// archiveSize is a backup.Visitor that adds up the sizes of the messages.
+type archiveSize uint64
+
+func (*archiveSize) Consumer(*backup.Consumer) error { return nil }
+func (*archiveSize) Removed(uint64) error            { return nil }
+
+func (s *archiveSize) Message(m *storage.Message) error {
+	*s += archiveSize(m.Size())
+	return nil
+}
+
+func measureArchive(dir, stream string) (size archiveSize, err error) {
+	f, err := openArchive(dir)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	err = backup.Read(f, stream, &size)
+	return size, err
 }
 
 // receiveBackup asks for a backup and writes it to w.

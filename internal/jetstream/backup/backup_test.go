@@ -189,7 +189,7 @@ func FuzzRead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, plain []byte) {
 		var last uint64
 		var got collected
-		if read(bufio.NewReader(bytes.NewReader(plain)), "KV_OLD", &got) != nil {
+		if read(bufio.NewReader(bytes.NewReader(plain)), new(deadlineQueue), "KV_OLD", &got) != nil {
 			return
 		}
 		for _, m := range got.messages {

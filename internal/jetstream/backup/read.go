@@ -50,10 +50,11 @@ type LineageVisitor interface {
 // Read reads a whole archive of the named stream. It stops at the first error of the visitor or of r, and returns that
 // error instead of calling the archive corrupt.
 func Read(r io.Reader, stream string, v Visitor) error {
-	source := &failureRecorder{r: r}
+	source, deadlines := &failureRecorder{r: r}, new(deadlineQueue)
 	// Start with a small block buffer, which grows as needed. Allocating the default size would dominate the cost of
 	// reading a small archive.
-	err := read(bufio.NewReaderSize(s2.NewReader(source, s2.ReaderAllocBlock(1<<10)), 64<<10), stream, v)
+	in := s2.NewReader(source, s2.ReaderAllocBlock(1<<10), s2.ReaderSkippableCB(deadlineBlock, deadlines.read))
+	err := read(bufio.NewReaderSize(in, 64<<10), deadlines, stream, v)
 	if source.err != nil && errors.Is(err, ErrArchive) {
 		return source.err
 	}
@@ -74,7 +75,7 @@ func (f *failureRecorder) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func read(in *bufio.Reader, stream string, v Visitor) error {
+func read(in *bufio.Reader, deadlines *deadlineQueue, stream string, v Visitor) error {
 	start, err := in.Peek(len(magic))
 	if err != nil {
 		return damaged("%v", early(err))
@@ -97,6 +98,9 @@ func read(in *bufio.Reader, stream string, v Visitor) error {
 			if err := discard(in, e.headerLen+e.dataLen); err != nil {
 				return err
 			}
+			if len(*deadlines) > 0 {
+				return damaged("message %d has a deadline, but is missing", (*deadlines)[0].seq)
+			}
 			return atEnd(in)
 		case e.seq == 0:
 			consumers++
@@ -107,7 +111,7 @@ func read(in *bufio.Reader, stream string, v Visitor) error {
 		case e.seq <= last:
 			return damaged("message %d follows message %d", e.seq, last)
 		default:
-			last = e.seq
+			last, e.expires = e.seq, deadlines.take(e.seq)
 			err = readMessage(in, e, v, budget)
 		}
 		if err != nil {
@@ -130,7 +134,7 @@ func readMessage(in io.Reader, e entry, v Visitor, budget Budget) error {
 	if err != nil {
 		return damaged("in message %d: %v", e.seq, early(err))
 	}
-	m := &storage.Message{Seq: e.seq, Time: e.time, Subject: e.name, Data: b[e.headerLen:]}
+	m := &storage.Message{Seq: e.seq, Time: e.time, Expires: e.expires, Subject: e.name, Data: b[e.headerLen:]}
 	if e.headerLen > 0 {
 		m.Header = b[:e.headerLen:e.headerLen]
 	}
@@ -196,7 +200,7 @@ func readLineage(in io.Reader, size int, v LineageVisitor, budget Budget) error 
 // entry is the start of an archive entry. Its header and data follow in the input.
 type entry struct {
 	name               string
-	time               int64
+	time, expires      int64
 	seq                uint64
 	headerLen, dataLen int
 }

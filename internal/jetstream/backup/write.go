@@ -1,6 +1,8 @@
 package backup
 
 import (
+	"bufio"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -43,6 +45,7 @@ type Pending struct {
 // Writer writes an archive: the state, the consumers, the messages, in this order.
 type Writer struct {
 	to  *s2.Writer
+	out *bufio.Writer // below to, which writes each deadline separately
 	buf []byte
 }
 
@@ -58,7 +61,8 @@ type extension struct {
 
 // NewLineageWriter is NewWriter for a stream whose lineage is known.
 func NewLineageWriter(w io.Writer, state *api.StreamState, l *api.Lineage, at int64) (*Writer, error) {
-	a := &Writer{to: s2.NewWriter(w, s2.WriterConcurrency(1))}
+	out := bufio.NewWriter(struct{ io.Writer }{w}) // If w is a bufio.Writer, flushing it is up to the caller.
+	a := &Writer{to: s2.NewWriter(out, s2.WriterConcurrency(1)), out: out}
 	if _, err := io.WriteString(a.to, magic); err != nil {
 		return nil, err
 	}
@@ -81,8 +85,13 @@ func (a *Writer) json(name string, what any, at int64) error {
 	return a.entry(name, at, 0, nil, b)
 }
 
-// Message adds a message.
+// Message adds a message, whose Expires must be a result of RecordDeadline.
 func (a *Writer) Message(m *storage.Message) error {
+	if m.Expires != 0 {
+		if err := a.deadline(m.Seq, m.Expires); err != nil {
+			return err
+		}
+	}
 	return a.entry(m.Subject, m.Time, m.Seq, m.Header, m.Data)
 }
 
@@ -105,7 +114,7 @@ func (a *Writer) KeepAlive() error {
 	if err := a.to.Flush(); err != nil {
 		return err
 	}
-	return a.to.AddSkippableBlock(0x80, []byte{0})
+	return cmp.Or(a.to.AddSkippableBlock(0x80, []byte{0}), a.out.Flush())
 }
 
 // Close ends the archive. It does not close what it is written to.
@@ -113,5 +122,5 @@ func (a *Writer) Close() error {
 	if err := a.entry("", 0, 0, nil, nil); err != nil {
 		return err
 	}
-	return a.to.Close()
+	return cmp.Or(a.to.Close(), a.out.Flush())
 }

@@ -52,6 +52,11 @@ func (l *RemovalLog) Append(r api.Removal) {
 	}
 }
 
+// Since returns a copy of the removals that the log still has from a position on, and the position after them.
+func (l *RemovalLog) Since(position uint64) (removals []api.Removal, end uint64) {
+	return slices.Clone(l.entries[max(position, l.dropped)-l.dropped:]), l.dropped + uint64(len(l.entries))
+}
+
 // RemovalFeed tracks which removals have been reported to a consumer that asked for api.RemovalEvents.
 type RemovalFeed struct {
 	log     *RemovalLog
@@ -82,7 +87,7 @@ func NewRemovalFeed(log *RemovalLog, spec *Spec) *RemovalFeed {
 // turn will read.
 func (f *RemovalFeed) Collect() {
 	l := f.log
-	f.new, f.end = slices.Clone(l.entries[max(f.next, l.dropped)-l.dropped:]), l.dropped+uint64(len(l.entries))
+	f.new, f.end = l.Since(f.next)
 	f.floor = 0
 	if f.next < l.dropped {
 		f.floor = l.floor
