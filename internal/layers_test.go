@@ -99,7 +99,7 @@ const policy = `
 	cli/kvclient < cli/fleet < cmd/cleat;
 	cli/export, cli/fleet < cli/apply < cmd/cleat;
 	sys/child < cli/adopt;
-	cli/kvclient < cli/backup < cmd/cleat;
+	cli/kvclient, stream < cli/backup < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;
 	cli/setup, cli/backup, node < cli/setup/preflight;
 	cli/setup/preflight, cli/clusterview < cli/setup/rollout < cmd/cleat;

@@ -54,8 +54,8 @@ func newRig(t *testing.T) *rig {
 }
 
 // newRigOn starts a server that uses the given target.
-func newRigOn(t testing.TB, dir string) *rig {
-	server := must(embedded.Start())
+func newRigOn(t testing.TB, dir string, options ...embedded.Option) *rig {
+	server := must(embedded.Start(options...))
 	nc := must(nats.Connect(server.URL()))
 	r := &rig{TB: t, ctx: t.Context(), js: must(jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))), dir: dir}
 	r.session, r.store = &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: r.js, Timeout: time.Minute}, &Store{Target: directory(r.dir)}

@@ -18,15 +18,16 @@ type outcome struct {
 	positions *positions // its consumers' positions; nil if they could not be read
 	visited   bool
 
-	track   *track
-	changes *file
-	config  *api.StreamConfig // if it changed
-	gap     *Gap
-	ending  *update     // of the previous track
-	purges  []time.Time // see head.Purges; nil if they were not read
-	gone    bool
-	retry   *delay
-	err     error
+	track    *track
+	changes  *file
+	config   *api.StreamConfig // if it changed
+	gap      *Gap
+	ending   *update     // of the previous track
+	verified time.Time   // see update.Verified
+	purges   []time.Time // see head.Purges; nil if they were not read
+	gone     bool
+	retry    *delay
+	err      error
 }
 
 // delay postpones the next full copy of a stream after one has failed, so that it does not hold up the other streams at
@@ -167,7 +168,8 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 		if o.err != nil {
 			return
 		}
-	case o.track == nil && !h.To.IsZero() && info.Created.After(w.surveyed) && hasIncrements(&info.Config):
+	case o.track == nil && !h.To.IsZero() && info.Created.After(w.surveyed) && hasIncrements(&info.Config) &&
+		info.History.OrFirst(info.Created).Cause != api.CauseRestore:
 		// The stream was created after the last checkpoint, so back it up incrementally from its first revision. With a
 		// full copy, it could not be restored to any time between its creation and that copy.
 		b := &base{Config: storedConfig(info.Config), Created: info.Created, History: info.History, Time: info.Created}
@@ -210,6 +212,9 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	case old != nil:
 		o.ending = old.ending
 		o.gap = &Gap{Stream: name, From: old.through, To: t.base.Time, Reason: old.broken.Error()}
+		if errors.Is(old.broken, errSurplus) && !old.surplus.agreed.IsZero() {
+			o.gap.From, o.verified = old.surplus.agreed, old.surplus.agreed
+		}
 	case !w.head.From.IsZero():
 		o.gap = &Gap{Stream: name, From: later(t.base.Created, w.head.From), To: t.base.Time, Reason: "its first copy was late"}
 	}
@@ -252,7 +257,7 @@ func (w *writer) describe(v *survey, outcomes map[string]*outcome) (m *manifest,
 			}
 		}
 		h.setPurges(name, o.purges)
-		t, u := o.track, update{Name: name, Changes: o.changes, Config: o.config}
+		t, u := o.track, update{Name: name, Changes: o.changes, Config: o.config, Verified: o.verified}
 		if !t.announced {
 			u.Base, t.announced, newest = t.base, true, later(newest, t.base.Time)
 		}

@@ -29,6 +29,26 @@ func (w *writer) events(ctx context.Context, b *base) []api.BucketEvent {
 	return events
 }
 
+// removalSettings are the fields of a configuration that decide which messages a stream keeps.
+var removalSettings = []string{"max_age", "max_bytes", "max_msgs", "max_msgs_per_subject", "discard", "allow_msg_ttl",
+	"subject_delete_marker_ttl", "allow_rollup_hdrs"}
+
+// checkEdits returns errReconfigured if a bucket has had other limits since the last checkpoint. Its configuration does not
+// show an edit that was taken back, or one that preceded the bucket's first checkpoint.
+func (w *writer) checkEdits(ctx context.Context, t *track, info *api.StreamInfo) error {
+	a := info.Applied
+	if a == nil || a.Config <= max(t.configRevision, 1) {
+		return nil
+	}
+	for _, e := range w.events(ctx, t.base) {
+		if e.Time.After(t.through) && slices.ContainsFunc(e.Changes, func(c api.SettingChange) bool { return slices.Contains(removalSettings, c.Name) }) {
+			return errReconfigured
+		}
+	}
+	t.configRevision = a.Config
+	return nil
+}
+
 // endBeforeEdit saves the changes between a track's last checkpoint and the edit that ends it, so that the gap starts
 // only with the edit. It stops at an earlier purge, whose removals the server's count can no longer confirm. After a
 // failure, the gap starts at the checkpoint.
@@ -42,9 +62,12 @@ func (w *writer) endBeforeEdit(ctx context.Context, t *track) {
 		return
 	}
 	u := &update{Name: t.base.Config.Name, Until: events[i].Before()}
+	if _, err := w.appendRemovals(t, func(r *api.Removal) bool { return r.After <= t.last && r.Time <= u.Until.UnixNano() }); err != nil {
+		return
+	}
 	if t.out != nil {
 		err := t.archive.Close()
-		t.out.Last = t.last
+		t.out.Last, t.out.policy = t.last, t.model.policy
 		if err == nil {
 			u.Changes, err = w.commitFile(ctx, t)
 		}

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -117,6 +118,10 @@ type update struct {
 	// Until is set if the update ends a segment, which then has every change up to this time. The next update of the
 	// manifest has the stream's new base.
 	Until time.Time `json:"until,omitzero"`
+
+	// Verified is set with a new base if the previous segment turned out to lack messages. That segment then ends at this
+	// time, although it has later files.
+	Verified time.Time `json:"verified,omitzero"`
 }
 
 // base is the starting state of a stream in a backup, to which later incremental files are applied.
@@ -143,8 +148,30 @@ type file struct {
 	Removals []api.Removal   `json:"removals,omitempty"`
 	Erased   []erased        `json:"erased,omitempty"`
 	Sources  sourcePositions `json:"sources,omitempty"` // as of Last
+	policy
 
 	omitted func(seq uint64) bool // only in a single-stream backup, whose archive may hold removed messages
+}
+
+// policy holds the removal rules that a stream's configuration does not show. They can change with an upgrade of the
+// servers, so each data file records them.
+type policy struct {
+	KeyEndFrom    uint64            `json:"key_end_from,omitempty"`    // see api.StreamInfo
+	SourceKeyEnds map[string]uint64 `json:"source_key_ends,omitempty"` // see api.Lineage
+	Allowance     bool              `json:"allowance,omitempty"`       // the stream may exceed its size limit, and reports its evictions
+}
+
+// update takes over what a stream's info reports.
+func (p *policy) update(info *api.StreamInfo) {
+	p.KeyEndFrom, p.Allowance = cmp.Or(info.KeyEndFrom, p.KeyEndFrom), info.Allowance != nil
+	if a := info.Applied; a != nil && a.SourceKeyEnds != nil {
+		p.SourceKeyEnds = a.SourceKeyEnds
+	}
+}
+
+// policyOf returns the rules for the messages of a full copy.
+func policyOf(l *api.Lineage) policy {
+	return policy{KeyEndFrom: l.KeyEndFrom, SourceKeyEnds: l.SourceKeyEnds}
 }
 
 // erased lists revisions that were purged before the backup received them.

@@ -168,7 +168,7 @@ func TestResumeAtOverwrittenRevision(t *testing.T) {
 			track := w.tracks["KV_B"]
 			track.stopTail()
 			track.lastTime = 0 // The change log may still have the revision.
-			track.model.entries[0].time += uint32(gaps)
+			track.model.entries[0].tag += uint32(gaps) << flagBits
 			must(b.PutString(r.ctx, "k", "2"))
 			step()
 			if w.head.GapCount != gaps {

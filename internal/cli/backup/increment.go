@@ -27,13 +27,20 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo, p 
 	case t.base.Config.Mirror != nil:
 		return nil, nil
 	case !hasIncrements(&t.base.Config):
-		if state.LastSeq > t.last || !t.model.matches(state, info.TimeStamp) {
+		if state.LastSeq > t.last || !t.model.matches(info) {
 			return nil, breakError{errors.New("the stream has no increments")}
 		}
 	default:
+		if err := w.checkEdits(ctx, t, info); err != nil {
+			return nil, err
+		}
+		t.model.policy.update(info)
 		if err := w.catchUp(ctx, t, info); err != nil {
 			return nil, err
 		}
+	}
+	if err := t.checkSurplus(info); err != nil {
+		return nil, err
 	}
 	consumers := p.upTo(t.last, t.base.Created)
 	encoded, err := json.Marshal(consumers)
@@ -51,7 +58,7 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo, p 
 	if err := t.archive.Close(); err != nil {
 		return nil, targetError{err}
 	}
-	t.consumers, t.out.Last, t.out.Sources = string(encoded), t.last, positionsIn(info)
+	t.consumers, t.out.Last, t.out.Sources, t.out.policy = string(encoded), t.last, positionsIn(info), t.model.policy
 	return w.commitFile(ctx, t)
 }
 
@@ -61,12 +68,12 @@ func (w *writer) catchUp(ctx context.Context, t *track, info *api.StreamInfo) er
 	for restarted := false; ; restarted = true {
 		var unavailable error
 		if t.tail == nil && (!t.base.Config.Sealed || t.last < info.State.LastSeq) {
-			t.tail, unavailable = startTail(ctx, w.source, t.base.Config.Name, t.last, w.buffered)
+			t.tail, unavailable = w.startTail(ctx, t)
 			t.resumed = true
 		}
 		if t.tail == nil { // A missing tail is an error only if the stream has changed.
 			switch {
-			case t.last == info.State.LastSeq && t.model.matches(&info.State, info.TimeStamp):
+			case t.last == info.State.LastSeq && t.model.matches(info):
 				return nil
 			case unavailable == nil:
 				return errUnexplainedRemoval
@@ -159,15 +166,16 @@ func (w *writer) readRemovals(ctx context.Context, t *track, info *api.StreamInf
 			case r.After != t.last:
 				return r.After < t.last
 			case t.model.expires() && r.Time <= info.TimeStamp.UnixNano(): // Expiry can hide a removal from the count.
+				t.surplus.ahead += t.model.countIn(r)
 				return true
 			}
-			return !t.model.matches(state, info.TimeStamp)
+			return t.model.countIn(r) == 0 || !t.model.matches(info)
 		})
 		switch {
-		case err != nil || t.model.matches(state, info.TimeStamp):
+		case err != nil || t.model.matches(info):
 			return err
 		case t.model.count < state.Msgs:
-			return breakError{errors.New("the stream has more messages than its backup")}
+			return breakError{errSurplus}
 		}
 		switch err := t.tail.awaitRemoval(ctx, t.last); {
 		case errors.Is(err, errSkipped):
@@ -178,13 +186,12 @@ func (w *writer) readRemovals(ctx context.Context, t *track, info *api.StreamInf
 	}
 }
 
-// appendRemovals applies the received removals in order while due accepts them, and returns their number.
+// appendRemovals applies the received removals in order while due accepts them, and returns their number. It records
+// even those that leave the model unchanged, because the model of a later reader may still have the revisions.
 func (w *writer) appendRemovals(t *track, due func(*api.Removal) bool) (n int, err error) {
 	for r := t.tail.takeRemoval(due); r != nil; r = t.tail.takeRemoval(due) {
 		n++
-		if !t.model.purge(r) {
-			continue
-		}
+		t.model.purge(r)
 		if err := w.openIncrement(t); err != nil {
 			return n, err
 		}

@@ -296,7 +296,7 @@ func (s *Store) readKeys(ctx context.Context, p *point, prefix, filter string) (
 	if err != nil {
 		return nil, err
 	}
-	st.model.expire(p.asOf.UnixNano())
+	st.model.settle(p.asOf.UnixNano())
 	stored, newest := st.model.revisions(), map[string]api.PastEntry{}
 	shapeKeys, shapes := keyfile.ShapeKeysAbove(filter), []api.PastEntry(nil)
 	near := map[uint64]api.Write{} // A checkpoint never ends inside a transaction, so the files have all of it.
@@ -327,6 +327,18 @@ func (s *Store) readKeys(ctx context.Context, p *point, prefix, filter string) (
 	shapes = slices.DeleteFunc(shapes, func(e api.PastEntry) bool { return e.Revision > txn.Boundary(st.last) })
 	saved := kvclient.Saved{Entries: slices.Collect(maps.Values(newest)), Shapes: shapes, Transaction: txn}
 	return &Keys{Backup: p.backup, AsOf: p.asOf, Revision: st.last, Saved: saved}, nil
+}
+
+// ownTTL returns the TTL with which a message was stored, in the form of api.PastEntry.TTL.
+func ownTTL(m *storage.Message, config *api.StreamConfig) time.Duration {
+	switch expires := ownDeadline(m, config); expires {
+	case 0:
+		return 0
+	case storage.NeverExpires:
+		return -1
+	default:
+		return time.Duration(max(expires-m.Time, 1))
+	}
 }
 
 func (st *state) pastEntry(key string, m *storage.Message, p *point) api.PastEntry {

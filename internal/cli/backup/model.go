@@ -2,31 +2,34 @@ package backup
 
 import (
 	"container/heap"
+	"iter"
 	"sort"
-	"strings"
-	"time"
 
 	"github.com/zeebo/xxh3"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/header"
+	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // model computes which revisions a stream still stores, by applying the stream's history limit, rollups, size limits
-// and expiry to its messages.
+// and expiry to its messages. The rules are those of package stream; the model only keeps the index that they need.
 //
 // A restore uses the model to select the revisions that existed at a point in time. A continuous backup runs the same
 // model and compares it with the server at every checkpoint. A mismatch reveals removals that the backup missed,
 // and errors in the model itself, such as a collision of subject hashes.
 type model struct {
 	config *api.StreamConfig
+	rules  *stream.Rules
+	policy policy
 
 	entries  []entry // in revision order; those before oldest have been removed
 	oldest   int32
 	subjects map[uint64]ring
 	expiring expiryHeap
+	expired  expiryLog
 	count    uint64
 	bytes    uint64
 }
@@ -36,22 +39,43 @@ type entry struct {
 	subject    uint64 // hash
 	due        int64  // 0: never expires
 	size       uint32 // 0: dead
-	time       uint32 // the low bits, which tell a revision from one that was issued again
+	tag        uint32 // see timeTag; the low bits are flags
 	prev, next int32  // in the subject's ring
 }
+
+// The flags of an entry.
+const (
+	endsKey      = 1 << iota // see stream.EndsKey
+	leavesMarker             // see stream.LeavesMarker
+	awaitsMarker             // its successor has expired with leavesMarker
+
+	flagBits = iota
+)
+
+// timeTag returns the low bits of a message's time, which tell a revision from one that was issued again.
+func timeTag(msg *storage.Message) uint32 { return uint32(msg.Time) << flagBits }
 
 // ring is the circular list of a subject's entries.
 type ring struct{ first, count int32 }
 
 func newModel(config *api.StreamConfig) *model {
-	m := &model{config: config, subjects: map[uint64]ring{}}
+	m := &model{config: config, rules: stream.NewRules(config), subjects: map[uint64]ring{}}
 	m.expiring.model = m
 	return m
 }
 
 // load adds a message that was read from a full copy. Unlike apply, it enforces no limits and so removes no messages.
 func (m *model) load(msg *storage.Message) {
-	m.link(entry{seq: msg.Seq, subject: xxh3.HashString(msg.Subject), due: m.due(msg), size: uint32(msg.Size()), time: uint32(msg.Time)})
+	e := entry{seq: msg.Seq, subject: xxh3.HashString(msg.Subject), due: m.due(msg), size: uint32(msg.Size()), tag: timeTag(msg)}
+	if e.due != 0 && m.config.MaxMsgsPerSubject != 1 {
+		switch m.rules.Ending(msg, m.policy.KeyEndFrom, m.policy.SourceKeyEnds) {
+		case stream.EndsKey:
+			e.tag |= endsKey
+		case stream.LeavesMarker:
+			e.tag |= leavesMarker
+		}
+	}
+	m.link(e)
 }
 
 // holds reports whether the model has a message with that revision, subject and time.
@@ -61,29 +85,26 @@ func (m *model) holds(msg *storage.Message) bool {
 		return false
 	}
 	e := &m.entries[i]
-	return e.seq == msg.Seq && e.size != 0 && e.time == uint32(msg.Time) && e.subject == xxh3.HashString(msg.Subject)
+	return e.seq == msg.Seq && e.size != 0 && (e.tag^timeTag(msg))>>flagBits == 0 && e.subject == xxh3.HashString(msg.Subject)
 }
 
 // apply adds the next revision and removes the messages that the stream's limits or a rollup would remove. It returns
 // false for a rollup of a wildcard subject, whose effect is known only from the server's removal event.
 func (m *model) apply(msg *storage.Message) bool {
-	c, key := m.config, xxh3.HashString(msg.Subject)
 	m.expire(msg.Time)
 	m.load(msg)
-	history, total := c.MaxMsgsPerSubject, c.MaxMsgs
-	switch rollup := strings.ToLower(strings.TrimSpace(string(header.Get(msg.Header, header.Rollup)))); {
-	case !c.AllowRollup:
-	case rollup == "sub" && subject.HasWildcard(msg.Subject):
-		return false
-	case rollup == "sub":
+	key, history := m.entries[len(m.entries)-1].subject, m.config.MaxMsgsPerSubject
+	replacesKey, replacesAll := m.rules.Rollup(msg.Header)
+	if replacesKey {
+		if subject.HasWildcard(msg.Subject) {
+			return false
+		}
 		history = 1
-	case rollup == "all":
-		total = 1
 	}
 	for history > 0 && int64(m.subjects[key].count) > history {
 		m.remove(m.subjects[key].first)
 	}
-	for total > 0 && m.count > uint64(total) || c.MaxBytes > 0 && m.bytes > uint64(c.MaxBytes) {
+	for replacesAll && m.count > 1 || !m.policy.Allowance && m.rules.Evicts(m.count, m.bytes) {
 		m.remove(m.oldest)
 		m.oldest++
 	}
@@ -91,34 +112,75 @@ func (m *model) apply(msg *storage.Message) bool {
 	return true
 }
 
-// purge applies a removal event and reports whether it removed anything. A duplicate event removes nothing.
-func (m *model) purge(r *api.Removal) bool {
-	before := m.count
-	for _, span := range r.Seqs {
-		i := sort.Search(len(m.entries), func(i int) bool { return m.entries[i].seq >= span.First() })
-		for ; i < len(m.entries) && m.entries[i].seq <= span.Last(); i++ {
-			m.remove(int32(i))
+// named yields the indexes of the live entries that a removal event names.
+func (m *model) named(r *api.Removal) iter.Seq[int32] {
+	return func(yield func(int32) bool) {
+		for _, span := range r.Seqs {
+			i := sort.Search(len(m.entries), func(i int) bool { return m.entries[i].seq >= span.First() })
+			for ; i < len(m.entries) && m.entries[i].seq <= span.Last(); i++ {
+				if m.entries[i].size != 0 && !yield(int32(i)) {
+					return
+				}
+			}
 		}
 	}
-	m.compact()
-	return m.count < before
 }
 
-// expires reports whether messages can expire.
-func (m *model) expires() bool { return m.config.MaxAge > 0 || m.config.AllowMsgTTL }
+// countIn returns the number of messages that purge would remove.
+func (m *model) countIn(r *api.Removal) (n uint64) {
+	for range m.named(r) {
+		n++
+	}
+	return n
+}
+
+// purge applies a removal event. A duplicate event removes nothing.
+func (m *model) purge(r *api.Removal) {
+	for i := range m.named(r) {
+		m.remove(i)
+	}
+	m.compact()
+}
+
+// expires reports whether the server may store messages that have expired. A promoted mirror has deadlines whatever its
+// settings are.
+func (m *model) expires() bool {
+	return m.config.MaxAge > 0 || m.config.AllowMsgTTL || len(m.expired) > 0
+}
 
 // expire removes the entries that are due at a time.
 func (m *model) expire(now int64) {
 	for len(m.expiring.indexes) > 0 && m.entries[m.expiring.indexes[0]].due <= now {
-		m.remove(heap.Pop(&m.expiring).(int32))
+		i := heap.Pop(&m.expiring).(int32)
+		e, before := &m.entries[i], m.count
+		switch hidesOlder := e.next < i; { // Only the newest of several links back.
+		case e.size == 0:
+			continue
+		case hidesOlder && e.tag&endsKey != 0:
+			m.removeKey(e.subject)
+		case hidesOlder && e.tag&(leavesMarker|awaitsMarker) != 0:
+			m.entries[e.prev].tag |= awaitsMarker
+		}
+		m.remove(i)
+		m.expired.add(e.due, before-m.count)
 	}
 }
 
-// matches reports whether the server's message count at the given time equals the count that the model predicts. A
-// higher count on the server is accepted if messages can expire, because the server may remove them late.
-func (m *model) matches(state *api.StreamState, at time.Time) bool {
-	m.expire(at.UnixNano())
-	return state.Msgs == m.count || state.Msgs > m.count && m.expires()
+// settle brings the model to what a reader would have seen at a time, and must be its last change. A read has the server
+// write its overdue markers first. Until then a put can overtake a marker, and so keep the key's history.
+func (m *model) settle(now int64) {
+	m.expire(now)
+	for i := range m.entries {
+		if e := &m.entries[i]; e.size != 0 && e.tag&awaitsMarker != 0 {
+			m.removeKey(e.subject)
+		}
+	}
+}
+
+func (m *model) removeKey(key uint64) {
+	for range m.subjects[key].count {
+		m.remove(m.subjects[key].first)
+	}
 }
 
 // revisions returns the stored revisions in ascending order.
@@ -132,23 +194,14 @@ func (m *model) revisions() []uint64 {
 	return seqs
 }
 
-// ownTTL returns a message's TTL in the form of header.ParseTTL.
-func ownTTL(msg *storage.Message, config *api.StreamConfig) time.Duration {
-	if !config.AllowMsgTTL {
-		return 0
-	}
-	return header.ParseTTL(string(header.Get(msg.Header, header.TTL)))
+// ownDeadline returns the Expires with which the stream has stored a message of a data file.
+func ownDeadline(msg *storage.Message, config *api.StreamConfig) int64 {
+	return archive.Deadline(msg.Expires, stream.DerivedDeadline(config, msg))
 }
 
+// due returns when a message expires, or 0 if it never does.
 func (m *model) due(msg *storage.Message) int64 {
-	life := m.config.MaxAge
-	if ttl := ownTTL(msg, m.config); ttl != 0 && (life <= 0 || ttl < life) {
-		life = ttl
-	}
-	if life <= 0 || msg.Time+int64(life) < msg.Time {
-		return 0
-	}
-	return msg.Time + int64(life)
+	return m.rules.ExpiresAt(msg.Time, ownDeadline(msg, m.config))
 }
 
 func (m *model) link(e entry) {
@@ -157,6 +210,7 @@ func (m *model) link(e entry) {
 	if ok {
 		e.prev, e.next = m.entries[r.first].prev, r.first
 		m.entries[e.prev].next, m.entries[e.next].prev = i, i
+		m.entries[e.prev].tag &^= awaitsMarker
 	} else {
 		r.first, e.prev, e.next = i, i, i
 	}

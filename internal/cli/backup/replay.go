@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -62,12 +63,14 @@ func (s *segment) consumersAt(t time.Time) *file {
 
 // state describes a stream at a restore point: its revisions and consumers, but not the message contents.
 type state struct {
-	model     *model // nil: all messages of the full copy
-	consumers []*archive.Consumer
-	rewound   bool // some consumers were moved back to the horizon
-	last      uint64
-	lastTime  int64 // 0 if unknown
-	sources   sourceReplay
+	model           *model // nil: all messages of the full copy
+	consumers       []*archive.Consumer
+	rewound         bool // some consumers were moved back to the horizon
+	last            uint64
+	lastTime        int64 // 0 if unknown
+	sources         sourceReplay
+	policy          policy
+	messages, bytes uint64 // to restore; with a model, they are set by revisions
 
 	blanks  map[uint64]bool // revisions in the model whose values are erased
 	unknown uint64          // the number of other erased messages that may have existed at the point
@@ -96,6 +99,12 @@ func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, e
 				positions[c.Config.Durable] = c.State
 			}
 		}}
+		if f.KeyEndFrom != 0 { // A 0.9 follower records no policy, and may have taken over from a newer one.
+			st.policy = f.policy
+		}
+		if st.model != nil {
+			st.model.policy = st.policy
+		}
 		finish := func() {}
 		if f == seg.Full {
 			v.message = st.loadFull(f)
@@ -117,11 +126,14 @@ func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, e
 	return st, nil
 }
 
-// loadFull returns the visitor for the messages of a full copy, or nil if they are not needed.
+// loadFull returns the visitor for the messages of a full copy.
 func (st *state) loadFull(f *file) func(*storage.Message) error {
 	st.last = f.Last
 	if st.model == nil {
-		return nil
+		return func(m *storage.Message) error {
+			st.messages, st.bytes = st.messages+1, st.bytes+m.Size()
+			return nil
+		}
 	}
 	st.model.entries = make([]entry, 0, min(f.Messages+f.Messages/2+128, 1<<24))
 	return func(m *storage.Message) error {
@@ -153,8 +165,10 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 			}
 		}
 		for ; len(removals) > 0 && removals[0].After < seq; removals = removals[1:] {
-			if p.includes(removals[0].Time) && p.reaches(removals[0].After) && (p.upTo == 0 || removals[0].After < p.upTo) {
-				st.model.purge(&removals[0])
+			r := &removals[0]
+			evicted := st.policy.Allowance && p.segment.Config.Discard == api.DiscardOld // It may be the effect of revision upTo.
+			if p.includes(r.Time) && p.reaches(r.After) && (p.upTo == 0 || r.After < p.upTo || r.After == p.upTo && evicted) {
+				st.model.purge(r)
 			}
 		}
 	}
@@ -178,9 +192,11 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 
 // revisions returns the revisions to restore, and the number of messages that are left out because they are erased.
 func (st *state) revisions(at time.Time) (seqs []uint64, erased uint64) {
-	st.model.expire(at.UnixNano())
-	all := st.model.revisions()
-	n := len(all)
-	seqs = slices.DeleteFunc(all, func(seq uint64) bool { return st.blanks[seq] })
-	return seqs, uint64(n-len(seqs)) + st.unknown
+	st.model.settle(at.UnixNano())
+	all := st.model.count
+	for seq := range st.blanks {
+		st.model.purge(&api.Removal{Seqs: []api.SeqSpan{{seq, seq}}})
+	}
+	st.messages, st.bytes = st.model.count, st.model.bytes
+	return st.model.revisions(), all - st.messages + st.unknown
 }

@@ -3,8 +3,10 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -62,6 +64,7 @@ type job struct {
 	config    api.StreamConfig
 	from, to  string // the subject prefix of a renamed bucket or object store, and its replacement
 	erased    uint64
+	bytes     uint64   // the size of the restored messages
 	revisions []uint64 // the revisions to send, unless all is set
 	all       bool
 	consumers []*archive.Consumer
@@ -69,10 +72,11 @@ type job struct {
 	lineage   api.Lineage
 
 	replaceEmpty bool
+	deadlines    bool // a message was sent whose expiry older servers may get wrong
 }
 
 // Restore creates streams from the backups. It creates nothing until it has checked all stream names and all required
-// files. If it fails partway, or a stream was never copied, it returns the restored streams along with the error.
+// files. It continues past a stream that fails or was never copied, and returns the restored streams along with the error.
 func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOptions) ([]Restored, error) {
 	server := source{kvclient.Client{Session: session}}
 	c, jobs, err := s.prepare(ctx, server, &o)
@@ -94,38 +98,85 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 		}
 	}
 	done := []Restored{}
-	for _, j := range jobs {
-		r := Restored{Stream: j.config.Name, Backup: j.backup, AsOf: j.asOf, Erased: j.erased, Consumers: len(j.consumers), Earlier: j.earlier}
-		if j.config.Mirror != nil {
-			if f := j.segment.Full; f != nil && f.Messages > 0 {
-				o.Notify(fmt.Sprintf("warning: leaving out the saved messages of %s, because a mirror copies only from its origin", kv.Label(j.name)))
-			}
-			err = server.request(ctx, "STREAM.CREATE."+j.config.Name, &j.config, new(struct{}))
-		} else {
-			r.NextRevision = new(j.last + 1)
-			r.Messages, err = local.send(ctx, server, j, o.Notify)
+	var failed []string
+	var causes []*cli.Error
+	for i, j := range jobs {
+		r, err := local.run(ctx, server, j, &o)
+		if err == nil {
+			done = append(done, r)
+			continue
 		}
-		if err != nil {
-			e := &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("cannot restore %s: %w", kv.Label(j.config.Name), err)}
-			if j.replaceEmpty && isError(err, api.ErrRestoreNameInUse) {
-				e = errWritten(kv.Label(j.config.Name))
-			}
-			if kvclient.Unplaceable(err) {
-				e.Hints = append(e.Hints, "restore with one replica on any server: add --replicas 1 --no-placement")
-			}
-			if len(done) > 0 {
-				e.Hints = append(e.Hints, "continue with the remaining streams: add --skip-existing")
-			}
-			return done, e
+		failed, causes = append(failed, kv.Label(j.config.Name)), append(causes, j.explain(err))
+		if len(jobs) > 1 {
+			o.Notify("warning: " + causes[len(causes)-1].Error())
 		}
-		done = append(done, r)
-		if len(j.config.Sources) > 0 {
-			if info, err := server.info(ctx, j.config.Name); err == nil && info.History.OrFirst(info.Created).Cause != api.CauseRestore {
-				o.warnOfSources(j, "until they are upgraded, the servers ignore")
+		if ctx.Err() != nil || !session.Conn.IsConnected() { // Each of the rest would only time out.
+			for _, j := range jobs[i+1:] {
+				failed = append(failed, kv.Label(j.config.Name))
 			}
+			break
 		}
 	}
-	return done, o.uncopiedError()
+	if len(failed) == 0 {
+		return done, o.uncopiedError()
+	}
+	return done, o.errFailed(failed, causes, len(done) > 0)
+}
+
+// run restores one stream.
+func (s *Store) run(ctx context.Context, server source, j *job, o *RestoreOptions) (r Restored, err error) {
+	r = Restored{Stream: j.config.Name, Backup: j.backup, AsOf: j.asOf, Erased: j.erased, Consumers: len(j.consumers), Earlier: j.earlier}
+	if j.config.Mirror != nil {
+		if f := j.segment.Full; f != nil && f.Messages > 0 {
+			o.Notify(fmt.Sprintf("warning: leaving out the saved messages of %s, because a mirror copies only from its origin", kv.Label(j.name)))
+		}
+		return r, server.request(ctx, "STREAM.CREATE."+j.config.Name, &j.config, new(struct{}))
+	}
+	r.NextRevision = new(j.last + 1)
+	r.Messages, err = s.send(ctx, server, j, o.Notify)
+	if errors.Is(err, errLimitNotRaised) {
+		r.Messages, err = s.sendRaised(ctx, server, j, o.Notify)
+	}
+	if err != nil {
+		return r, err
+	}
+	if j.config.MaxBytes > 0 {
+		if info, err := server.info(ctx, j.config.Name); err == nil && info.Config.MaxBytes > j.config.MaxBytes {
+			o.Notify(kvclient.RaisedLimit(j.config.Name, j.config.MaxBytes, info.Config.MaxBytes))
+		}
+	}
+	o.warnOfOlderServers(ctx, server, j)
+	return r, nil
+}
+
+// explain returns the error of a job that has failed.
+func (j *job) explain(err error) *cli.Error {
+	if j.replaceEmpty && isError(err, api.ErrRestoreNameInUse) {
+		return errWritten(kv.Label(j.config.Name))
+	}
+	e := &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("cannot restore %s: %w", kv.Label(j.config.Name), err)}
+	if kvclient.Unplaceable(err) {
+		e.Hints = append(e.Hints, "restore with one replica on any server: add --replicas 1 --no-placement")
+	}
+	return e
+}
+
+// errFailed ends a restore with the first failure, and names the other streams that are missing.
+func (o *RestoreOptions) errFailed(failed []string, causes []*cli.Error, partial bool) error {
+	e := causes[0]
+	for _, name := range o.uncopied {
+		failed = append(failed, kv.Label(name)+" (its first copy never finished)")
+	}
+	if len(failed) > 1 {
+		e.Err = fmt.Errorf("%w; also not restored: %s", e.Err, strings.Join(failed[1:], ", "))
+	}
+	for _, other := range causes[1:] {
+		e.Hints = append(e.Hints, slices.DeleteFunc(other.Hints, func(hint string) bool { return slices.Contains(e.Hints, hint) })...)
+	}
+	if partial {
+		e.Hints = append(e.Hints, "continue with the remaining streams: add --skip-existing")
+	}
+	return e
 }
 
 func errWritten(label string) *cli.Error {
@@ -297,7 +348,11 @@ func (s *Store) load(ctx context.Context, j *job, c *catalog, o *RestoreOptions)
 	if !j.all {
 		j.revisions, j.erased = st.revisions(j.asOf)
 	}
-	j.lineage = api.Lineage{History: j.segment.history(), Revision: st.last, Sources: st.sources.positions}
+	j.lineage = api.Lineage{History: j.segment.history(), Revision: st.last, Sources: st.sources.positions,
+		KeyEndFrom: st.policy.KeyEndFrom, SourceKeyEnds: st.policy.SourceKeyEnds}
+	if err := s.measure(ctx, j, st); err != nil {
+		return err
+	}
 	if st.sources.unknown && len(j.config.Sources) > 0 {
 		o.warnOfSources(j, "the backup lacks")
 	}

@@ -137,6 +137,6 @@ func (s *Store) describeArchive(ctx context.Context, name string, b *base, state
 		return damaged(name, "invalid: %v", invalid)
 	}
 	f.Size, f.SHA256, f.Messages = d.size, d.sum(), v.messages
-	b.Full, b.History, f.Sources = f, v.lineage.History, v.lineage.Sources
+	b.Full, b.History, f.Sources, f.policy = f, v.lineage.History, v.lineage.Sources, policyOf(&v.lineage)
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,7 +17,10 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
+	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -46,7 +50,8 @@ type tail struct {
 	stream   string
 	name     string
 	sub      *nats.Subscription
-	buffered *atomic.Int64 // bytes, shared by all tails
+	buffered *atomic.Int64     // bytes, shared by all tails
+	timed    *api.StreamConfig // the stream's, if the consumer has api.MetadataDeadlines
 
 	arrived, taken chan struct{}
 	stopped        chan struct{}
@@ -64,9 +69,14 @@ type tail struct {
 	}
 }
 
-// startTail starts to receive the stream's revisions that follow the given one. The caller must stop the returned tail.
-func startTail(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64) (*tail, error) {
-	return startConsumer(ctx, s, stream, after, buffered, map[string]any{"metadata": map[string]string{api.MetadataRemovals: "true"}})
+// startTail starts to receive the revisions that follow a track's. The caller must stop the returned tail.
+func (w *writer) startTail(ctx context.Context, t *track) (*tail, error) {
+	metadata := map[string]string{api.MetadataRemovals: "true"}
+	var timed *api.StreamConfig
+	if t.model.policy.KeyEndFrom != 0 { // Every server reports deadlines by then.
+		metadata[api.MetadataDeadlines], timed = "true", &t.base.Config
+	}
+	return startConsumer(ctx, &tail{source: w.source, stream: t.base.Config.Name, buffered: w.buffered, timed: timed}, t.last, map[string]any{"metadata": metadata})
 }
 
 // startListing is like startTail, for nextStored. After revision 0, it receives one consistent view of the stream.
@@ -75,12 +85,13 @@ func startListing(ctx context.Context, s source, stream string, after uint64, bu
 	if after == 0 {
 		options["deliver_policy"], options["opt_start_seq"] = "all", 0
 	}
-	return startConsumer(ctx, s, stream, after, buffered, options)
+	return startConsumer(ctx, &tail{source: s, stream: stream, buffered: buffered}, after, options)
 }
 
-func startConsumer(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64, options map[string]any) (*tail, error) {
-	t := &tail{source: s, stream: stream, name: "cleat-backup-" + nuid.Next(), buffered: buffered,
-		arrived: make(chan struct{}, 1), taken: make(chan struct{}, 1), stopped: make(chan struct{})}
+func startConsumer(ctx context.Context, t *tail, after uint64, options map[string]any) (*tail, error) {
+	s := t.source
+	t.name = "cleat-backup-" + nuid.Next()
+	t.arrived, t.taken, t.stopped = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{})
 	t.mu.last, t.mu.erased = after, map[uint64]api.Erased{}
 	var err error
 	if t.sub, err = s.Conn.Subscribe(s.Conn.NewInbox(), t.receive); err != nil {
@@ -93,7 +104,7 @@ func startConsumer(ctx context.Context, s source, stream string, after uint64, b
 		"num_replicas": 1,
 	}
 	maps.Copy(config, options)
-	err = s.request(ctx, "CONSUMER.CREATE."+stream+"."+t.name, map[string]any{"stream_name": stream, "config": config}, new(struct{}))
+	err = s.request(ctx, "CONSUMER.CREATE."+t.stream+"."+t.name, map[string]any{"stream_name": t.stream, "config": config}, new(struct{}))
 	if err != nil {
 		t.stop()
 		return nil, err
@@ -141,8 +152,7 @@ func (t *tail) add(m *nats.Msg) bool {
 	case err != nil || meta.Sequence.Consumer != t.mu.delivered+1 || meta.Sequence.Stream <= t.mu.last:
 		t.mu.err = errInterrupted
 	default:
-		msg := &storage.Message{Seq: meta.Sequence.Stream, Time: meta.Timestamp.UnixNano(), Subject: m.Subject,
-			Header: encodeHeader(m.Header), Data: m.Data}
+		msg := t.decode(m, meta)
 		t.mu.queue, t.mu.bytes = append(t.mu.queue, msg), t.mu.bytes+footprint(msg)
 		t.mu.last, t.mu.delivered, t.mu.drained = msg.Seq, meta.Sequence.Consumer, meta.NumPending == 0
 		t.buffered.Add(footprint(msg))
@@ -150,6 +160,29 @@ func (t *tail) add(m *nats.Msg) bool {
 	t.mu.Unlock()
 	loop.Wake(t.arrived)
 	return t.full()
+}
+
+// decode returns a delivered message in the form of an archive.
+func (t *tail) decode(m *nats.Msg, meta *nats.MsgMetadata) *storage.Message {
+	msg := &storage.Message{Seq: meta.Sequence.Stream, Time: meta.Timestamp.UnixNano(), Subject: m.Subject, Data: m.Data}
+	if t.timed == nil || len(m.Header) == 0 {
+		msg.Header = encodeHeader(m.Header)
+		return msg
+	}
+	exact := m.Header[header.ExactDeadline] // The server's value comes first.
+	delete(m.Header, header.ExactDeadline)
+	if len(exact) > 1 {
+		m.Header[header.ExactDeadline] = exact[1:]
+	}
+	msg.Header = encodeHeader(m.Header)
+	deadline := header.Deadline(msg.Header, msg.Time)
+	if len(exact) > 0 {
+		if at, err := strconv.ParseInt(exact[0], 10, 64); err == nil && at >= storage.NeverExpires {
+			deadline = at
+		}
+	}
+	msg.Expires = archive.RecordDeadline(deadline, stream.DerivedDeadline(t.timed, msg))
+	return msg
 }
 
 func (t *tail) addEvents(body []byte) {
@@ -307,7 +340,7 @@ func encodeHeader(h nats.Header) []byte {
 	}
 	for _, name := range names {
 		for _, value := range h[name] {
-			b = fmt.Appendf(b, "%s: %s\r\n", name, value)
+			b = header.AppendLine(b, name, value)
 		}
 	}
 	return append(b, "\r\n"...)

@@ -100,6 +100,9 @@ func (t *timeline) add(m *manifest) error {
 		}
 	}
 	for _, u := range m.Streams {
+		if s := t.current(u.Name); s != nil && !u.Verified.IsZero() {
+			s.through = u.Verified
+		}
 		if u.Base != nil {
 			s := &segment{base: u.Base, checkpoint: m.Time, through: u.Base.Time}
 			if s.Full != nil {

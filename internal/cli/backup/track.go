@@ -29,7 +29,9 @@ type track struct {
 	diverged        bool              // the previous track ended with errDiverged
 	messages, bytes uint64            // stored in the stream, as of through
 
-	ending *update // the last changes before an edit, until they are in a manifest; see endBeforeEdit
+	surplus        surplus
+	configRevision uint64  // see api.Applied; 0 until checkEdits has passed
+	ending         *update // the last changes before an edit, until they are in a manifest; see endBeforeEdit
 
 	tail *tail
 	// out is the incremental file that is being written. If a checkpoint cannot read the stream, out stays open for the
@@ -40,6 +42,8 @@ type track struct {
 
 // breakError says why a stream's backup cannot continue incrementally and needs a new full copy.
 type breakError struct{ error }
+
+func (e breakError) Unwrap() error { return e.error }
 
 // targetError is a failure to write to the backup target. It aborts the whole backup, whereas other errors affect only
 // one stream.
@@ -135,8 +139,9 @@ func (w *writer) copyStream(ctx context.Context, name string, p *positions) (_ *
 	}
 	if w.head.Follow {
 		t.model = newModel(&t.base.Config)
+		t.model.policy.update(info)
 		if hasIncrements(&t.base.Config) {
-			t.tail, _ = startTail(ctx, w.source, name, t.last, w.buffered) // The next checkpoint tries again.
+			t.tail, _ = w.startTail(ctx, t) // The next checkpoint tries again.
 		}
 	}
 	if t.out, err = w.createFile("full"); err != nil {
@@ -173,6 +178,7 @@ func (w *writer) copyArchive(t *track, snap *snapshot, p *positions) (uint64, er
 			t.lastTime = m.Time
 		}
 		if t.model != nil {
+			t.model.policy.KeyEndFrom, t.model.policy.SourceKeyEnds = v.lineage.KeyEndFrom, v.lineage.SourceKeyEnds
 			t.model.load(m)
 		}
 		if v.messages%1024 == 0 && time.Since(shown) > progressEvery {
@@ -188,6 +194,7 @@ func (w *writer) copyArchive(t *track, snap *snapshot, p *positions) (uint64, er
 		return 0, fmt.Errorf("the full copy of the stream is incomplete: received %d of %d messages", v.messages, snap.State.Msgs)
 	}
 	t.base.History, t.out.Sources = cmp.Or(v.lineage.History, t.base.History), v.lineage.Sources
+	t.out.policy = policyOf(&v.lineage)
 	return v.messages, out.Close()
 }
 

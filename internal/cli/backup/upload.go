@@ -9,17 +9,36 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/header"
 	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
+// measure sets the size of a job's messages. Under a new name it depends on their contents, so that takes another pass.
+func (s *Store) measure(ctx context.Context, j *job, st *state) error {
+	growth := 3 * max(len(j.to)-len(j.from), 0) // A message has the name in its subject, and at most twice in its metadata.
+	j.bytes = st.bytes
+	if limit := j.config.MaxBytes; limit <= 0 || len(j.from) == len(j.to) || st.bytes+st.messages*uint64(growth) <= uint64(limit) {
+		return nil
+	}
+	j.bytes = 0
+	return s.eachMessage(ctx, j, func(m *storage.Message, wanted bool) error {
+		if wanted {
+			j.bytes += j.adaptMessage(m).Size()
+		}
+		return nil
+	})
+}
+
+func (j *job) exceedsLimit() bool {
+	return j.config.MaxBytes > 0 && j.bytes > uint64(j.config.MaxBytes)
+}
+
 // send uploads a stream to the server as one archive. If the archive is incomplete, the server deletes the partly
 // restored stream.
 func (s *Store) send(ctx context.Context, server source, j *job, notify func(string)) (sent uint64, err error) {
-	var to struct {
-		Subject string `json:"deliver_subject"`
-	}
-	state := &api.StreamState{LastSeq: j.last, Consumers: len(j.consumers)}
+	var to api.StreamRestoreResponse
+	state := &api.StreamState{LastSeq: j.last, Bytes: j.bytes, Consumers: len(j.consumers)}
 	request := &api.StreamRestoreRequest{Config: j.config, State: *state, ReplaceEmpty: j.replaceEmpty}
 	err = server.request(ctx, "STREAM.RESTORE."+j.config.Name, request, &to)
 	if j.replaceEmpty && isError(err, api.ErrInvalidJSON) { // An older server can still restore under a free name.
@@ -29,7 +48,10 @@ func (s *Store) send(ctx context.Context, server source, j *job, notify func(str
 	if err != nil {
 		return 0, err
 	}
-	err = server.API().Upload(ctx, to.Subject, func(out *bufio.Writer) (err error) {
+	err = server.API().Upload(ctx, to.DeliverSubject, func(out *bufio.Writer) (err error) {
+		if j.exceedsLimit() && to.MaxBytes == 0 {
+			return errLimitNotRaised
+		}
 		sent, err = s.writeArchive(ctx, out, state, j, notify)
 		return err
 	})
@@ -47,32 +69,46 @@ func (s *Store) writeArchive(ctx context.Context, out *bufio.Writer, state *api.
 			return 0, err
 		}
 	}
-	wanted, shown := j.revisions, time.Now()
+	shown := time.Now()
+	err = s.eachMessage(ctx, j, func(m *storage.Message, wanted bool) error {
+		if time.Since(shown) > progressEvery {
+			shown = time.Now()
+			notify(fmt.Sprintf("%s: restored %s messages", j.config.Name, cli.Comma(sent)))
+			// Skipping superseded revisions may take longer than the server waits for the next chunk.
+			if err := cmp.Or(w.KeepAlive(), out.Flush()); err != nil {
+				return err
+			}
+		}
+		if !wanted {
+			return nil
+		}
+		sent++
+		j.deadlines = j.deadlines || m.Expires != 0 || j.config.MaxMsgsPerSubject != 1 && header.Has(m.Header, header.TTL)
+		return w.Message(j.adaptMessage(m))
+	})
+	if err != nil {
+		return 0, err
+	}
+	return sent, w.Close()
+}
+
+// eachMessage reads the files that have messages of a job. wanted is false for the other messages in them.
+func (s *Store) eachMessage(ctx context.Context, j *job, fn func(m *storage.Message, wanted bool) error) error {
+	left := j.revisions
 	for _, f := range j.files() {
-		if !j.all && (len(wanted) == 0 || wanted[0] > f.Last || f.Messages == 0) {
+		if !j.all && (len(left) == 0 || left[0] > f.Last || f.Messages == 0) {
 			continue
 		}
 		err := s.readFile(ctx, f, j.name, &visitor{message: func(m *storage.Message) error {
-			if time.Since(shown) > progressEvery {
-				shown = time.Now()
-				notify(fmt.Sprintf("%s: restored %s messages", j.config.Name, cli.Comma(sent)))
-				// Skipping superseded revisions may take longer than the server waits for the next chunk.
-				if err := cmp.Or(w.KeepAlive(), out.Flush()); err != nil {
-					return err
-				}
+			listed := len(left) > 0 && left[0] == m.Seq
+			if listed {
+				left = left[1:]
 			}
-			if !j.all {
-				if len(wanted) == 0 || wanted[0] != m.Seq {
-					return nil
-				}
-				wanted = wanted[1:]
-			}
-			sent++
-			return w.Message(j.adaptMessage(m))
+			return fn(m, listed || j.all)
 		}})
 		if err != nil {
-			return 0, err
+			return err
 		}
 	}
-	return sent, w.Close()
+	return nil
 }
