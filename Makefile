@@ -5,7 +5,7 @@ GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 ACTIONLINT  := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 30f64f10
+FROM        ?= 1408104a
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 8f7d213,$(FROM)),,|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
@@ -15,15 +15,15 @@ RACE        ?= ./cleatkv ./embedded $(addprefix ./internal/,auth broker broker/l
 export CYCLES MIB KEYS BUCKETS SHORT
 
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.
-check test lint api race cores platforms fuzz compat upgrade chaos nightly sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
+test test-all lint api race cores platforms fuzz compat upgrade chaos nightly sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
 # With the same build settings, these share their compiled packages. Debug information would add a tenth to the compile time.
-check test lint api race cores platforms compat upgrade chaos nightly: export GOFLAGS += -trimpath -gcflags=all=-dwarf=false
-check test lint api cores platforms compat upgrade: export CGO_ENABLED := 0
+test test-all lint api race cores platforms compat upgrade chaos nightly: export GOFLAGS += -trimpath -gcflags=all=-dwarf=false
+test test-all lint api cores platforms compat upgrade: export CGO_ENABLED := 0
 # The tests and the servers that they start both have assertions, so that the product is compiled once.
-check test: export GOFLAGS += -tags=invariants
+test test-all: export GOFLAGS += -tags=invariants
 
 .DEFAULT_GOAL := build
-.PHONY: help build run console clients deps check test lint api race cores platforms fuzz compat upgrade chaos nightly sim bench pgo release
+.PHONY: help build run console clients deps check test test-all lint api race cores platforms fuzz compat upgrade chaos nightly sim bench pgo release
 
 help: ## List the commands.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-9s %s\n", $$1, $$2 }' Makefile
@@ -44,15 +44,16 @@ clients: deps ## Build the lock packages for JavaScript and Python, in dist/clie
 deps: ## Install what the tests need: JavaScript and Python packages, and as root on Debian in CI the C client and Chromium.
 	scripts/deps.sh
 
-check: ## A few minutes: the server and the tool without clusters, and the Go client.
-	go run ./test/run -short -vet=off ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
-	go run ./test/run -vet=off ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
-
-test: deps ## The short form of the Go tests with assertions on, and the Go, JavaScript, Python and C clients.
+test: ## A few minutes, with only Go: state machines, storage, and a sample of the tool, the Go client, the simulation and a cluster.
 	go build -o bin/test/cleat ./cmd/cleat
+	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -quick -p $(TEST_JOBS) -short -vet=off -timeout 30m
+
+check: test ## The same as test.
+
+test-all: test deps ## Adds the short form of all other tests, with the JavaScript, Python and C clients, the console and real services.
 	@# The tests of the lock packages mostly wait, so they run beside the Go tests.
 	CLEAT="$(CURDIR)/bin/test/cleat" scripts/clients.sh test >bin/test/clients.log 2>&1 & clients=$$!; \
-	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -timeout 30m -skip '^TestProduction$$' ./...; \
+	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -rest -p $(TEST_JOBS) -short -vet=off -timeout 30m -skip '^TestProduction$$'; \
 	status=$$?; wait $$clients || { cat bin/test/clients.log; echo "the tests of the lock packages failed"; exit 1; }; \
 	echo "The tests of the lock packages passed; see bin/test/clients.log."; exit $$status
 
@@ -61,6 +62,7 @@ nightly: build deps ## All long suites, or those in PARTS. Takes hours, and need
 	CYCLES=$${CYCLES:-10} scripts/suites.sh $(or $(PARTS),all)
 
 lint: deps ## Formatting and static analysis.
+	@git cat-file -e dbce215 2>/dev/null || { echo "make lint needs the whole git history, because it checks only the code after commit dbce215"; exit 1; }
 	go vet -tags invariants ./...
 	go run $(GOLANGCI) run
 	@# Like golangci-lint, it leaves older code alone.
@@ -70,7 +72,7 @@ lint: deps ## Formatting and static analysis.
 	scripts/clients.sh lint
 
 api: ## Check that the public Go packages are compatible with the last release.
-	scripts/apidiff.sh 30f64f10
+	scripts/apidiff.sh 1408104a
 
 race: ## The concurrent packages under the race detector. RACE=./... runs all of them.
 	scripts/race.sh $(RACE)

@@ -58,7 +58,7 @@ type increment struct {
 	floor int64 // the highest value that was confirmed before it was sent
 }
 
-// counters runs the clients, and disturbs their bucket until the faults end. The seeds of "make test" leave that to
+// counters runs the clients, and disturbs their bucket until the faults end. The seeds of "make test-all" leave that to
 // TestCounters, unless -faults asks for it.
 func (a *actor) counters() {
 	w := a.w

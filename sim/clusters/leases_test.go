@@ -84,7 +84,7 @@ func init() {
 	companions = append(companions, "elections")
 }
 
-// elections runs the contenders, and disturbs their bucket until the faults end. The seeds of "make test" leave that to
+// elections runs the contenders, and disturbs their bucket until the faults end. The seeds of "make test-all" leave that to
 // TestLeases, unless -faults asks for it.
 func (a *actor) elections() {
 	if *only == "" && (a.w.seed <= 200 || slices.Contains(failed, a.w.seed)) {

@@ -14,7 +14,7 @@ import (
 // Unless resumes are strict, the expiry of a key also excuses its values, because these buckets leave no marker for it. A
 // watcher that resumes afterwards must then not receive them.
 
-// retentionFromSeed is the first seed after those of "make test".
+// retentionFromSeed is the first seed after those of "make test-all".
 const retentionFromSeed = 125
 
 // retention returns the metadata of a bucket of the run.

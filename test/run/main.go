@@ -10,11 +10,14 @@
 //
 // With CI=true a skipped test counts as failed, unless effort.Long has deferred it to "make nightly" or skips.txt lists it.
 // With -v, all output is printed as it arrives.
+//
+// A first argument of -quick selects the tests in quick.txt, and -rest all others. Both take the place of packages.
 package main
 
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -30,7 +33,27 @@ import (
 )
 
 func main() {
-	cmd := exec.Command("go", append([]string{"test", "-json", "-pgo=off"}, os.Args[1:]...)...)
+	commands, err := parseSplit(quickTable).commands(os.Args[1:], listPackages)
+	if err != nil {
+		fatal(err)
+	}
+	r := newReport(os.Stdout)
+	r.times.begin(time.Now())
+	r.strict = os.Getenv("CI") == "true"
+	r.verbose = slices.Contains(os.Args, "-v")
+	go r.tellProgress(time.Now()) // Until the process ends.
+	for _, args := range commands {
+		err = errors.Join(err, r.goTest(args))
+	}
+	r.close()
+	if err != nil || r.failed > 0 || r.passed == 0 && !slices.Contains(os.Args, "-bench") {
+		os.Exit(1)
+	}
+}
+
+// goTest adds one run of "go test" to the report, and returns an error if that has failed.
+func (r *report) goTest(args []string) error {
+	cmd := exec.Command("go", append([]string{"test", "-json", "-pgo=off"}, args...)...)
 	cmd.Stderr = os.Stderr
 	events, err := cmd.StdoutPipe()
 	if err != nil {
@@ -39,19 +62,10 @@ func main() {
 	if err := cmd.Start(); err != nil {
 		fatal(err)
 	}
-	r := newReport(os.Stdout)
-	r.times.begin(time.Now())
-	r.strict = os.Getenv("CI") == "true"
-	r.verbose = slices.Contains(os.Args, "-v")
-	go r.tellProgress(time.Now()) // Until the process ends.
 	if err := r.read(events); err != nil {
 		fatal(err)
 	}
-	err = cmd.Wait()
-	r.close()
-	if err != nil || r.failed > 0 || r.passed == 0 && !slices.Contains(os.Args, "-bench") {
-		os.Exit(1)
-	}
+	return cmd.Wait()
 }
 
 func fatal(err error) {

@@ -16,7 +16,7 @@ const root = "../.."
 // suite is the arguments of one go test command.
 type suite []string
 
-// ci is what "make test" and "make cores" run between them.
+// ci is what "make test-all" and "make cores" run between them.
 var ci = suite{"./...", "-short", "-tags", "invariants"}
 
 type test struct {
