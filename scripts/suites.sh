@@ -16,7 +16,7 @@ run() {
     echo "there is no suite $1; \"make chaos\" lists them" >&2
     return 2
   fi
-  for release in v01:8f7d213 v02:89e7a00 v03:93eccc63 v04:16227560 v05:7d67b10d v06:60f45c72 v07:8a3850e5 v08:30f64f10; do
+  for release in v01:8f7d213 v02:89e7a00 v03:93eccc63 v04:16227560 v05:7d67b10d v06:60f45c72 v07:8a3850e5 v08:30f64f10 v09:1408104a; do
     if [[ $flags == *" -from \$${release%:*}" ]]; then # It starts with another server than bin/cleat.
       CI=true make upgrade FROM="${release#*:}"
       return

@@ -124,12 +124,12 @@ func (s *site) upgradeServers(w *writer, hosts ...string) {
 }
 
 // The last release sets up the cluster. The workstation is upgraded first, and manages old and new servers.
-func TestUpgradeFrom08(t *testing.T) {
+func TestUpgradeFrom09(t *testing.T) {
 	s := newSite(t)
 	if *latest == "" {
-		t.Fatal("name the binary of version 0.8 with -latest")
+		t.Fatal("name the binary of version 0.9 with -latest")
 	}
-	s.version = "0.8.0"
+	s.version = "0.9.0"
 	s.pack(*latest, s.version)
 	w := s.setUp()
 	s.run("ws", upgrade)

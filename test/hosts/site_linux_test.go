@@ -21,7 +21,7 @@ import (
 var (
 	released = flag.String("released", "", "the binary of version 0.5")
 	previous = flag.String("previous", "", "the binary of version 0.6")
-	latest   = flag.String("latest", "", "the binary of version 0.8")
+	latest   = flag.String("latest", "", "the binary of version 0.9")
 	packages = flag.String("packages", "", "the absolute path of a directory that keeps the packages between runs; empty it when a binary changes")
 	base     = flag.String("base", "../../bin/hosts/base-2", "the hosts' root file system, which is created if it is missing; a changed image needs a new name")
 )
@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 
 const patience = 10 * time.Minute
 
-const currentVersion = "0.9.0"
+const currentVersion = "0.10.0"
 
 // site is the workstation "ws" and the hosts. All of them mount /share, where the operator works in /share/ops.
 type site struct {

@@ -21,7 +21,7 @@ const (
 	ask     = "kubectl get --raw /api/v1/namespaces/cleat-test/pods/workload:8080/proxy/"
 )
 
-// The tasks share one cluster, which starts with version 0.8. All after the upgrade are independent.
+// The tasks share one cluster, which starts with version 0.9. All after the upgrade are independent.
 func TestPage(t *testing.T) {
 	effort.Long(t)
 	s := newSite(t)
@@ -209,7 +209,7 @@ func (s *site) loseDirectory() {
 			esac
 		done`)
 	first, _, _ := strings.Cut(s.blocks("Install")[0].text, "\nprod/apply.sh")
-	s.run(first + " --image cleat:0.9.0; cp lost/*.yaml prod/; kubectl -n cleat-test apply -f prod/kubernetes/secrets/user-app.yaml")
+	s.run(first + " --image cleat:0.10.0; cp lost/*.yaml prod/; kubectl -n cleat-test apply -f prod/kubernetes/secrets/user-app.yaml")
 	s.follow("If prod/ is lost")
 }
 
