@@ -60,7 +60,7 @@ func (c keysCall) scan(fn func(*stream.Stream) (reply any, err error)) {
 		return
 	}
 	c.atReplica(c.cs, func() {
-		c.readSkipping(c.cs, stream.Skippable(c.cs.Config(), true), func(m *stream.Stream) {
+		c.readSkipping(c.cs, c.cs.Machine().Skippable(true), func(m *stream.Stream) {
 			if reply, err := fn(m); err != nil {
 				c.broken(c.cs, err)
 			} else {

@@ -77,7 +77,7 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 		case replicatedIn(&q.Config, cs.Config()):
 			c.createReplicated(cs, set, &q)
 		default:
-			c.readSkipping(cs, skipsBacklog(cs.Config(), &q.Config), func(source *stream.Stream) {
+			c.readSkipping(cs, skipsBacklog(cs, &q.Config), func(source *stream.Stream) {
 				c.searching(source, &q.Config, func() { c.createEphemeral(source, set, &q) })
 			})
 		}
@@ -303,7 +303,7 @@ func (c consumerCall) createLimited(
 			c.createEphemeral(source, set, q)
 		}
 	}
-	skips := !replicatedIn(&q.Config, cs.Config()) && skipsBacklog(cs.Config(), &q.Config)
+	skips := !replicatedIn(&q.Config, cs.Config()) && skipsBacklog(cs, &q.Config)
 	c.countElsewhere(cs, silent, func(count int, silent []uint64) {
 		if n.Elsewhere, n.Silent = count, silent; count > 0 && named {
 			c.unlessRemote(cs, n.Name, func() { c.readSkipping(cs, skips, create) }, silent...)

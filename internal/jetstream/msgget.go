@@ -53,7 +53,7 @@ func (c streamCall) msgGetHere(cs *cluster.Stream, req *msgGetRequest) {
 	if kv.IsBucket(cs.Name()) {
 		op = opstats.Begin(opstats.Get)
 	}
-	c.readSkipping(cs, direct.SkipsExpired(cs.Config(), &req.MsgGetRequest), func(m *stream.Stream) {
+	c.readSkipping(cs, direct.SkipsExpired(cs.Machine(), &req.MsgGetRequest), func(m *stream.Stream) {
 		c.replyWithMessage(cs, m, req, op, nil)
 	})
 }

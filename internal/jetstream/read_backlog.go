@@ -18,16 +18,16 @@ func (c *call) readSkipping(cs *cluster.Stream, skips bool, fn func(*stream.Stre
 }
 
 // skipsBacklog reports whether a new ephemeral consumer can start during an expiry backlog.
-func skipsBacklog(cfg *api.StreamConfig, c *api.ConsumerConfig) bool {
+func skipsBacklog(cs *cluster.Stream, c *api.ConsumerConfig) bool {
 	switch c.DeliverPolicy {
 	case api.DeliverNew:
 		return true
 	case api.DeliverLast:
 		return false
 	case api.DeliverByStartSequence, api.DeliverByStartTime:
-		if cfg.Retain() == 0 { // Only a retention window delivers the changes that have expired since.
+		if cs.Config().Retain() == 0 { // Only a retention window delivers the changes that have expired since.
 			return false
 		}
 	}
-	return consumer.IsWatcher(c) && stream.Skippable(cfg, c.DeliverPolicy == api.DeliverLastPerSubject)
+	return consumer.IsWatcher(c) && cs.Machine().Skippable(c.DeliverPolicy == api.DeliverLastPerSubject)
 }

@@ -202,3 +202,19 @@ func TestSkippedValuesAreReportedUntilReplaced(t *testing.T) {
 		want(0)
 	}
 }
+
+func TestMirrorDropsTheHistoryThatItsOriginDrops(t *testing.T) {
+	for history, want := range map[int64][]string{5: {"new"}, 6: {"old", "new"}} {
+		origin := newBucket(t, "memory", "o", withoutMarkers)
+		origin.putKey("k", "old")
+		origin.putKey("k", "new", header.TTL, "1h")
+		c := newCopy(t, origin, true, func(c *api.StreamConfig) { c.MaxMsgsPerSubject = history })
+		c.apply(EncodeKeyEnd(0), EncodeOrigin(c.key, Origin{Rules: origin.s.Rules()}))
+		c.mustFollow()
+		c.apply(AppendMirroredRemovals(nil, 2, []api.KeyRemoval{{Subject: c.subjectOf("k"), Seq: 1}}))
+		c.wantHistory("k", want...)
+		if c.s.Skippable(false) {
+			t.Error("a read during an expiry backlog would show the older revision")
+		}
+	}
+}

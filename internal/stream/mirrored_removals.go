@@ -70,7 +70,7 @@ func (a *apply) mirrorRemoval(subj string, seq uint64, single, purged bool) erro
 	case purged:
 		defer a.erasing(subj, seq, single)()
 	case single:
-	case newest.Seq == 0 || newest.Seq > seq:
+	case newest.Seq == 0 || newest.Seq > seq && a.set.keepsOwnHistory():
 		return nil // The mirror's own limits decide how much history a current key keeps.
 	case header.IsMarker(newest.Header):
 		defer a.compacting(newest.Seq)()
@@ -85,6 +85,13 @@ func (a *apply) mirrorRemoval(subj string, seq uint64, single, purged bool) erro
 		return a.remove(seq, subj)
 	}
 	return nil
+}
+
+// keepsOwnHistory reports whether a mirror may be meant to keep more revisions than its origin. Otherwise it must drop the
+// same ones, or it would lack the room that the origin has gained.
+func (set *settings) keepsOwnHistory() bool {
+	o := set.Lifetimes.Origin
+	return o == nil || o.History != set.Config.MaxMsgsPerSubject || o.MaxAge != set.Config.MaxAge
 }
 
 // erasing makes the removals of a key erase its values, until end is called. Unless single is set, end also erases the

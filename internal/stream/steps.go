@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -87,8 +86,13 @@ func (s *Stream) WindowDue(now int64) bool {
 
 // Skippable reports whether omitting expired messages shows the same values as removing them does. That is not so if a
 // key's newest revision can expire before its older ones, unless a marker replaces them all and only the newest is read.
-func Skippable(cfg *api.StreamConfig, newestOnly bool) bool {
-	return cfg.MaxMsgsPerSubject == 1 || !cfg.AllowMsgTTL || newestOnly && cfg.SubjectDeleteMarkerTTL > 0
+// s may be nil. Any goroutine may call it.
+func (s *Stream) Skippable(newestOnly bool) bool {
+	if s == nil || s.Config() == nil {
+		return false
+	}
+	cfg := s.Config()
+	return cfg.MaxMsgsPerSubject == 1 || !s.HasKeyTTLs() || newestOnly && cfg.SubjectDeleteMarkerTTL > 0
 }
 
 // lowersHistory reports whether a subject may exceed the new history limit, if it was within that of old.
@@ -183,7 +187,7 @@ func (s *Stream) KeepBound(filter string, keep uint64) (seq uint64, err error) {
 func (s *Stream) freezeSkipping() (held storage.Frozen, skip func(seq uint64) (bool, error)) {
 	expired := s.ExpiryBacklog()
 	held = s.Freeze()
-	if expired == nil || !Skippable(s.Config(), false) {
+	if expired == nil || !s.Skippable(false) {
 		return held, nil
 	}
 	return held, func(seq uint64) (bool, error) {

@@ -106,7 +106,7 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 		if !g.met.Swap(true) {
 			return
 		}
-	case SkipsExpired(d.stream.Config(), q.request), len(q.request.MultiLast) > 0 && stream.Skippable(d.stream.Config(), false):
+	case SkipsExpired(d.stream.Machine(), q.request), len(q.request.MultiLast) > 0 && d.stream.Machine().Skippable(false):
 		d.stream.ReadSkipping(q.request.LastFor, g.onIndex)
 		if !g.met.Swap(true) {
 			return

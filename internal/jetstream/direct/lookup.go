@@ -22,16 +22,16 @@ func conflicting(r *api.MsgGetRequest) bool {
 }
 
 // SkipsExpired reports whether Lookup can answer a request during an expiry backlog: it names a revision or one key.
-func SkipsExpired(cfg *api.StreamConfig, r *api.MsgGetRequest) bool {
+func SkipsExpired(m *stream.Stream, r *api.MsgGetRequest) bool {
 	return r.NextFor == "" && r.StartTime == nil && r.Batch == 0 && len(r.MultiLast) == 0 && !subject.HasWildcard(r.LastFor) &&
-		stream.Skippable(cfg, r.LastFor != "")
+		m.Skippable(r.LastFor != "")
 }
 
 // Lookup finds the one message that a request asks for.
 func Lookup(m *stream.Stream, r *api.MsgGetRequest) (storage.Message, bool, error) {
 	expired := m.ExpiryBacklog()
 	msg, ok, err := lookup(m, r)
-	if ok && expired != nil && expired(&msg) && SkipsExpired(m.Config(), r) {
+	if ok && expired != nil && expired(&msg) && SkipsExpired(m, r) {
 		return storage.Message{}, false, nil
 	}
 	return msg, ok, err
