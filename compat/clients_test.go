@@ -120,9 +120,10 @@ func (c client) test(t *testing.T) {
 			return
 		}
 		t.Run("bare", func(t *testing.T) { c.bareSite(t, command, 1).run(t, process.App, "operations") })
+		return
 	}
+	// A fault of nats-server says nothing about cleat, so this runs only with "make compat COMPAT_WITH=nats-server".
 	t.Run("nats-server", func(t *testing.T) {
-		command := []string{reference(t)}
 		c.bareSite(t, command, 1).run(t, process.App, "operations") // Its clusters do not promise to read a client's own writes.
 		// No server is paused here: nats-server keeps its routes to a hung peer for about 90 s, and a watcher can stall that long.
 		t.Run("failover", func(t *testing.T) { c.bareSite(t, command, 3).failover(t, process.App, false) })
