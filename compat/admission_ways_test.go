@@ -99,7 +99,7 @@ var waysIn = []*wayIn{
 		exempt: exemptions(byServer, guardSubscribe, noSubscriber, guardStreams, noStream, guardConsumers, noConsumer),
 	},
 	{name: "source", covers: []string{"KindCopied"}, send: sendByCopy("sources"), ownStream: true, denyPublish: readsOfBad, exempt: ofCopies},
-	{name: "mirror", covers: []string{"KindMirrored", "KindMirroredBatch"}, send: sendByCopy("mirror"), ownStream: true, denyPublish: readsOfBad, exempt: ofCopies},
+	{name: "mirror", covers: []string{"KindMirrored", "KindMirroredBatch", "KindMirroredTimed"}, send: sendByCopy("mirror"), ownStream: true, denyPublish: readsOfBad, exempt: ofCopies},
 	{
 		name: "republish", send: sendByRepublish, exempt: exemptions(byServer, guardStreams, noStream, guardConsumers, noConsumer),
 		announce: func(c *guardCell, key string) {

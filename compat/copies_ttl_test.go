@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/test/wait"
+	poll "github.com/cleatkv/cleat/test/wait"
 )
 
 // nats-server reports no deadlines, so the mirror derives them from the header and the origin's configuration.
@@ -29,7 +29,7 @@ func TestPromiseMirrorOfNATSServerExpiresKeys(t *testing.T) {
 	must(t, err)
 	awaitInfo(t, here, "KV_near", func(i *jetstream.StreamInfo) bool { return i.State.LastSeq >= 2 })
 	origin.Kill()
-	wait.True(t, "the key to expire in the mirror", func() bool {
+	poll.True(t, "the key to expire in the mirror", func() bool {
 		_, err := near.Get(ctx, "k")
 		return errors.Is(err, jetstream.ErrKeyNotFound)
 	})
