@@ -28,6 +28,7 @@ export default defineConfig(({ command }) => ({
     outDir: "../dist",
     emptyOutDir: true,
     target: "es2022",
+    license: { fileName: "licenses.md" }, // of the bundled packages, for releases
     modulePreload: false,
     assetsInlineLimit: 0,
     rollupOptions: {

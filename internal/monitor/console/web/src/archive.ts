@@ -47,7 +47,22 @@ export async function unpack(value: Uint8Array): Promise<Directory> {
   return new Map([...all].sort(([a], [b]) => compare(a, b)));
 }
 
+/**
+ * inflate accepts zeros after the gzip stream, which bsdtar adds and browsers refuse. The stream itself ends with its length,
+ * whose last bytes may be zeros too, so each possible end is tried, the most likely first.
+ */
 async function inflate(value: Uint8Array): Promise<Uint8Array> {
+  let end = value.length;
+  while (value[end - 1] === 0) end--;
+  for (const zeros of [2, 1, 0, 3].filter((n) => end + n <= value.length)) {
+    const tar = await gunzip(value.subarray(0, end + zeros));
+    if (tar) return tar;
+  }
+  throw new Error("it cannot be decompressed");
+}
+
+/** gunzip returns null unless the value is exactly one gzip stream. */
+async function gunzip(value: Uint8Array): Promise<Uint8Array | null> {
   let at = 0;
   const slices = new ReadableStream<BufferSource>({
     pull: (c) => (at < value.length ? c.enqueue(value.slice(at, (at += sliceBytes))) : c.close()),
@@ -56,7 +71,8 @@ async function inflate(value: Uint8Array): Promise<Uint8Array> {
   const chunks: Uint8Array[] = [];
   let bytes = 0;
   for (;;) {
-    const chunk = await reader.read().catch(() => Promise.reject(new Error("it cannot be decompressed")));
+    const chunk = await reader.read().catch(() => null);
+    if (!chunk) return null;
     if (chunk.done) break;
     bytes += chunk.value.length;
     if (bytes > tarBytesMax) {

@@ -33,6 +33,7 @@ export class KeyList {
   private wanted = new Set<string>();
   private timer = 0;
   private refreshTimer = 0;
+  private refreshDue = false;
   private frame = 0;
   private watch: Watch | null = null;
   private closed = false;
@@ -53,7 +54,8 @@ export class KeyList {
         this.pages.set(0, first.keys);
         this.length.value = first.total;
       }
-      const options: WatchOptions = { patterns: [this.pattern], what: whole ? "last" : "new", headersOnly: true };
+      const removals = { removed: (key: string, revision: number) => this.removed(key, revision), reset: () => this.reset(whole) };
+      const options: WatchOptions = { patterns: [this.pattern], what: whole ? "last" : "new", headersOnly: true, removals };
       this.watch = new Watch(this.bucket, options, (e) => this.changed(e), () => this.complete());
       await this.watch.start();
     } catch (err) {
@@ -123,7 +125,7 @@ export class KeyList {
   want(keys: string[]): void {
     for (const k of keys) {
       const e = this.known.get(k);
-      if (!e || (!this.valued.has(k) && e.operation === "PUT" && e.size > 0 && e.size <= previewBytes)) this.wanted.add(k);
+      if (e ? !this.valued.has(k) && e.operation === "PUT" && e.size > 0 && e.size <= previewBytes : !this.whole) this.wanted.add(k);
     }
     if (this.wanted.size && !this.timer) this.timer = window.setTimeout(() => void this.fetch(), 30);
   }
@@ -141,14 +143,31 @@ export class KeyList {
 
   private changed(e: Entry): void {
     const before = this.known.get(e.key);
-    if (before && before.revision >= e.revision) return;
+    if (!before || before.revision < e.revision) this.replace(before, e);
+  }
+
+  /** removed keeps a marker of its own for the key, so that a preview in flight cannot bring the value back. */
+  private removed(key: string, revision: number): void {
+    const before = this.known.get(key);
+    if (before && before.revision <= revision) this.replace(before, { ...before, operation: "PURGE", value: new Uint8Array() });
+    if (!this.whole && !this.loading) this.refreshSoon();
+  }
+
+  private reset(whole: boolean): void {
+    this.known.clear();
+    this.valued.clear();
+    this.loading = whole;
+    if (!whole) this.refreshSoon();
+  }
+
+  private replace(before: Entry | undefined, e: Entry): void {
     this.valued.delete(e.key);
     this.known.set(e.key, e);
     if (this.loading) return this.changedView(); // Only the progress changes: complete sorts all keys together.
     if (this.fresh.size >= knownMax) this.fresh.clear();
     this.fresh.add(e.key);
     if (!this.whole) {
-      if (!before && this.find(e.key) < 0) this.refreshSoon();
+      if (before?.operation !== "PUT" && this.find(e.key) < 0) this.refreshSoon();
     } else if ((before?.operation === "PUT") !== (e.operation === "PUT")) {
       const i = lowerBound(this.keys, e.key);
       if (e.operation === "PUT") this.keys.splice(i, 0, e.key);
@@ -159,8 +178,10 @@ export class KeyList {
   }
 
   private refreshSoon(): void {
+    this.refreshDue = true;
     if (this.refreshTimer) return;
     this.refreshTimer = window.setTimeout(async () => {
+      this.refreshDue = false;
       const loaded = [...this.pages.keys()].slice(-2);
       try {
         const fresh = await Promise.all(loaded.map((n) => page(this.bucket, this.pattern, n * pageSize)));
@@ -172,6 +193,7 @@ export class KeyList {
         // The next change asks again.
       }
       this.refreshTimer = 0;
+      if (this.refreshDue && !this.closed) this.refreshSoon();
     }, refreshEvery);
   }
 
@@ -216,7 +238,8 @@ export class KeyList {
 
   private learn(e: Entry): void {
     const before = this.known.get(e.key);
-    if (before && before.revision > e.revision) return;
+    if (before && (before.revision > e.revision || (before.revision === e.revision && before.operation !== "PUT"))) return;
+    if (this.whole && before?.revision !== e.revision) return; // Only the watch changes a whole list.
     if (!this.whole && !this.loading && this.known.size >= knownMax) {
       const oldest = this.known.keys().next().value!;
       this.known.delete(oldest);

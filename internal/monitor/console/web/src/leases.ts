@@ -92,7 +92,8 @@ export class Attached {
   private timer = 0;
 
   constructor(private b: Bucket) {
-    this.watch = new Watch(b, { headersOnly: true }, (e) => this.take(e), () => this.version.value++);
+    const removals = { removed: (key: string, revision: number) => this.removed(key, revision), reset: () => this.entries.clear() };
+    this.watch = new Watch(b, { headersOnly: true, removals }, (e) => this.take(e), () => this.version.value++);
   }
 
   open(): void {
@@ -102,6 +103,11 @@ export class Attached {
   close(): void {
     this.watch.stop();
     clearTimeout(this.timer);
+  }
+
+  private removed(key: string, revision: number): void {
+    const e = this.entries.get(key);
+    if (e && e.revision <= revision) this.take({ ...e, operation: "PURGE" });
   }
 
   private take(e: Entry): void {

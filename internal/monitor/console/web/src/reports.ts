@@ -1,5 +1,5 @@
-// The reports that "cleat kv export --report" writes; see internal/cli/fleet. This only reads them. Whether a report is about the current
-// version, and whether a rollout is complete, is for "cleat kv rollout" to say.
+// The reports that "cleat kv export --report" writes; see internal/cli/fleet. This only reads them. Whether a rollout is
+// complete is for "cleat kv rollout" to say.
 import { signal } from "@preact/signals";
 import { type Bucket, compare, type Entry, read, Watch } from "./store";
 import { decode } from "./text";
@@ -21,6 +21,9 @@ export interface Report {
   keys: string;
   state: string;
   error: string;
+  output: string; // the end of what a failed check or reload printed
+  filter: string; // the keys that revision refers to
+  epoch: string;
   revision: number | null; // that the state is about; null while there is no outcome
   applied: number | null;
   reverted: boolean;
@@ -48,9 +51,11 @@ function parseReport(e: Entry): Report | null {
   const host = text(process ? r.live_host : r.host);
   const state = text(r.state);
   if (permanentKey.slice(0, permanentKey.lastIndexOf(".")) !== host || !state || !text(r.bucket)) return null;
+  const version = Object(r.version) as Record<string, unknown>;
   return {
     key: e.key, permanentKey, process, written: e.created, host, state, path: text(r.path), bucket: text(r.bucket), keys: text(r.keys), error: text(r.error),
-    revision: state === "pending" ? null : whole((Object(r.version) as Record<string, unknown>).revision), applied: whole(r.applied),
+    output: text(r.output), filter: text(version.filter) || text(r.keys), epoch: text(version.epoch),
+    revision: state === "pending" ? null : whole(version.revision), applied: whole(r.applied),
     reverted: r.reverted === true, otherFiles: whole(r.other_files), leased: r.watching === true && r.no_lease !== true, noLease: r.no_lease === true,
   };
 }
@@ -75,11 +80,23 @@ export class Reports {
   /** others are the keys that hold something else. */
   readonly others = new Set<string>();
   private reports = new Map<string, Report>();
+  private revisions = new Map<string, number>(); // of reports and others
+  private loaded = false;
   private watch: Watch;
   private timer = 0;
 
   constructor(b: Bucket) {
-    this.watch = new Watch(b, {}, (e) => this.take(e), () => this.publish());
+    const removals = {
+      removed: (key: string, revision: number) => (this.revisions.get(key) ?? 0) <= revision && this.forget(key),
+      reset: () => {
+        this.loaded = false;
+        for (const key of this.revisions.keys()) this.forget(key);
+      },
+    };
+    this.watch = new Watch(b, { removals }, (e) => this.take(e), () => {
+      this.loaded = true;
+      this.publish();
+    });
   }
 
   open(): void {
@@ -93,15 +110,21 @@ export class Reports {
 
   private take(e: Entry): void {
     const report = parseReport(e);
-    this.reports.delete(e.key);
-    this.others.delete(e.key);
+    this.forget(e.key);
+    if (e.operation !== "PUT") return;
+    this.revisions.set(e.key, e.revision);
     if (report) this.reports.set(e.key, report);
-    else if (e.operation === "PUT") this.others.add(e.key);
-    if (this.rows.peek()) this.timer ||= window.setTimeout(() => this.publish(), 200);
+    else this.others.add(e.key);
+  }
+
+  private forget(key: string): void {
+    for (const all of [this.reports, this.others, this.revisions]) all.delete(key);
+    this.timer ||= window.setTimeout(() => this.publish(), 200);
   }
 
   private publish(): void {
     this.timer = 0;
+    if (!this.loaded) return;
     const all = [...this.reports.values()];
     const live = new Set(all.filter((r) => r.process).map((r) => r.permanentKey));
     // A permanent report that promises no live one stays, because another process with the same host name and path has written it.

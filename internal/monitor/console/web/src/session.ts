@@ -231,6 +231,16 @@ export function mayPublish(subject: string): boolean {
   return user?.kv ? granted(user.kv, subject, listed) : listed || !p?.allow?.length;
 }
 
+const grantsFor = (grants: Grant[], bucket: string) => grants.filter((g) => new RegExp(`^${g.bucket.replaceAll("*", ".*")}$`).test(bucket));
+
+/** mayReadAll is false if the server may silently narrow a watch of a filter to the keys that the user's grants cover. */
+export function mayReadAll(bucket: string, filter: string): boolean {
+  const all = session.value?.user?.kv;
+  if (!all || !/[*>]/.test(filter)) return true;
+  const grants = grantsFor(all, bucket);
+  return !grants.some((g) => g.deny?.includes("read")) && grants.some((g) => g.allow?.includes("read") && (g.keys ?? [">"]).some((k) => matches(k, filter)));
+}
+
 /** granted applies grants to a write or to a request that manages a bucket. The server narrows or refuses the rest. */
 function granted(grants: Grant[], subject: string, listed: boolean): boolean {
   const put = /^\$KV\.([^.]+)\.(.+)$/.exec(subject);
@@ -238,7 +248,7 @@ function granted(grants: Grant[], subject: string, listed: boolean): boolean {
   if (!put && !manage) return true;
   if (manage?.[1] === "CREATE") return listed || grants.some((g) => g.allow?.includes("admin")); // The name is not chosen yet.
   const [action, bucket, key] = put ? ["write", put[1]!, put[2]!] : ["admin", manage![2]!, ">"];
-  const about = grants.filter((g) => new RegExp(`^${g.bucket.replaceAll("*", ".*")}$`).test(bucket) && (g.keys ?? [">"]).some((k) => matches(k, key)));
+  const about = grantsFor(grants, bucket).filter((g) => (g.keys ?? [">"]).some((k) => matches(k, key)));
   return (listed || about.some((g) => g.allow?.includes(action))) && !about.some((g) => g.deny?.includes(action));
 }
 

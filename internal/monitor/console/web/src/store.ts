@@ -402,6 +402,24 @@ export interface WatchOptions {
   what?: "last" | "history" | "new";
   from?: number; // instead of what: every change from this revision on
   headersOnly?: boolean;
+  removals?: Removals;
+}
+
+/** Removals receives the changes that have no revision, such as an expiry without a marker. */
+export interface Removals {
+  /** removed reports that a key has lost its revisions up to this one. */
+  removed(key: string, revision: number): void;
+  /** reset discards all entries, because the watch starts over. It reports again when it is ready. */
+  reset(): void;
+}
+
+/** FeedEvent is a status message of the feed; see docs/dev/wire.md. */
+interface FeedEvent {
+  consumer_seq: number;
+  current?: boolean;
+  start?: { epoch: string };
+  keys?: { subject: string; seq: number; single?: boolean }[];
+  incomplete?: boolean;
 }
 
 /** read hands over what there is now, each key's last entry or its history. */
@@ -426,10 +444,14 @@ export function read(b: Bucket, o: WatchOptions, each: (e: Entry) => unknown): P
 const heartbeat = 5_000;
 
 /**
- * Watch follows a bucket: first what there is, then what happens, in order and without gaps. If the server that feeds it
- * dies it goes on from the last revision that it has seen.
+ * Watch delivers a bucket's entries and then its changes, in order and without gaps. After an interruption it resumes at
+ * the last revision that it has seen. With the option removals it starts over instead, because it may have missed some.
  */
 export class Watch {
+  /** epoch identifies the bucket's history. It is known only with the option removals. */
+  epoch = "";
+  private resetDue = false;
+  private overtaken = new Map<string, number>(); // removed revisions that may still be delivered
   private last = 0; // revision seen
   private delivered = 0; // messages of the present consumer
   private current = false; // all there was at the start has been seen
@@ -482,6 +504,7 @@ export class Watch {
       mem_storage: true,
       num_replicas: 1,
       headers_only: this.o.headersOnly ?? false,
+      ...(this.o.removals ? { metadata: { "cleat.removals": "values" } } : {}),
       flow_control: true,
       idle_heartbeat: nanos(heartbeat),
       inactive_threshold: nanos(60_000),
@@ -490,6 +513,7 @@ export class Watch {
     if (this.o.what === "new") this.last = Math.max(this.last, ci.delivered.stream_seq);
     if (this.stopped) return this.end();
     this.listen();
+    this.resetIfDue();
     if (ci.num_pending === 0 && ci.delivered.consumer_seq === 0) this.complete();
   }
 
@@ -500,6 +524,7 @@ export class Watch {
   }
 
   private complete(): void {
+    this.overtaken.clear();
     if (this.current) return;
     this.current = true;
     this.ready();
@@ -513,15 +538,42 @@ export class Watch {
   private again(): void {
     if (this.stopped) return;
     this.end();
+    if (this.o.removals) {
+      this.last = 0;
+      this.resetDue = true;
+    }
     this.open().catch(() => {
       this.silence = window.setTimeout(() => this.again(), 1_000);
     });
   }
 
+  /** resetIfDue runs when a new consumer answers, so that the page keeps its content during an outage. */
+  private resetIfDue(): void {
+    if (!this.resetDue) return;
+    this.resetDue = this.current = false;
+    this.overtaken.clear();
+    this.o.removals?.reset();
+  }
+
+  private takeEvent(e: FeedEvent): void {
+    // After a single removal, an older revision is the key's value again.
+    if (e.consumer_seq !== this.delivered + 1 || e.incomplete || e.keys?.some((k) => k.single)) return this.again();
+    this.delivered = e.consumer_seq;
+    this.epoch = e.start?.epoch ?? this.epoch;
+    for (const { subject, seq } of e.keys ?? []) {
+      const key = subject.slice(this.b.prefix.length);
+      if (seq > this.last) this.overtaken.set(key, seq);
+      this.o.removals?.removed(key, seq);
+    }
+    if (e.current) this.complete();
+  }
+
   private take(inbox: string, m: Msg): void {
     if (this.stopped) return;
     this.listen();
+    this.resetIfDue();
     if (m.subject === inbox && m.headers?.code === 100) {
+      if (m.headers.description === "Removals") return this.takeEvent(m.json<FeedEvent>());
       const stalled = m.headers.get("Nats-Consumer-Stalled");
       if (m.reply) m.respond();
       else if (stalled) now().nc.publish(stalled);
@@ -537,8 +589,9 @@ export class Watch {
     this.delivered = number;
     const revision = Number(t[at]);
     this.last = revision; // It falls if the bucket was recreated, and the server sends the current values again.
+    const key = m.subject.slice(this.b.prefix.length);
     this.each({
-      key: m.subject.slice(this.b.prefix.length),
+      key,
       revision,
       operation: operationOf(m.headers),
       created: new Date(Number(t[at + 2]) / 1e6),
@@ -548,6 +601,7 @@ export class Watch {
       ...lifetimeOf(m.headers),
       ...attributionOf(this.b, m.headers),
     });
+    if (revision <= (this.overtaken.get(key) ?? 0)) this.o.removals?.removed(key, revision);
     if (t[at + 3] === "0") this.complete();
   }
 }

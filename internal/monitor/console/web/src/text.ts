@@ -22,6 +22,14 @@ export function encode(text: string): Uint8Array {
   return new TextEncoder().encode(text);
 }
 
+const invisibleNames: Record<string, string> = { "\r": "CR", "\x1b": "ESC", "\u00a0": "NBSP", "\ufeff": "BOM" };
+
+/** visible names the characters that a browser would hide or act on, except line feeds and tabs. */
+export function visible(text: string): string {
+  const name = (c: string) => invisibleNames[c] ?? "U+" + c.codePointAt(0)!.toString(16).toUpperCase().padStart(4, "0");
+  return text.replace(/(?![\n\t ])[\p{Cc}\p{Cf}\p{Z}]/gu, (c) => `‹${name(c)}›`);
+}
+
 export const isGzip = (value: Uint8Array) => value[0] === 0x1f && value[1] === 0x8b;
 
 /** glance is the beginning of a value, for one line of a list. */

@@ -286,8 +286,8 @@ step("a branch is imported, renamed and exported, each time after a preview", as
   await button(ada, "Import").click();
   await ada.getByLabel("Or paste its contents").fill("app.name: web shop\nteam.ada: 1\nteam.bob: 2\n");
   await button(ada, "Preview").click();
-  await see(ada, "2 keys new");
-  await see(ada, "1 key changed");
+  await see(ada, "2 keys to create");
+  await see(ada, "1 key to change");
   await ada.getByRole("dialog").getByRole("button", { name: "Import" }).click();
   await row(bob, "team.bob").waitFor();
 
@@ -297,7 +297,7 @@ step("a branch is imported, renamed and exported, each time after a preview", as
   await button(ada, "Rename").click();
   await ada.getByLabel("New name").fill("people");
   await button(ada, "Preview").click();
-  await see(ada, "2 keys deleted");
+  await see(ada, "2 keys to delete");
   await ada.getByRole("dialog").getByRole("button", { name: "Rename" }).click();
   await row(bob, "people.bob").waitFor();
   await row(bob, "team.bob").waitFor({ state: "detached" });
@@ -749,7 +749,7 @@ step("locks, leases and sessions are listed and can be ended, and an edit keeps 
   await session.getByText("bob@APP").waitFor();
   await button(session, "End…").click();
   await button(page, "End").click();
-  await see(page, "1 key deleted");
+  await see(page, "1 key to delete");
   await session.waitFor({ state: "detached" });
   await see(page, "2 leases without keys");
   await page.getByRole("table", { name: "Locks" }).getByRole("link", { name: "report" }).click();

@@ -114,10 +114,13 @@ test("it reads what tar writes, and refuses what the tool refuses", async () => 
   await files({ [`deep/${prefixed}`]: "deep\n", "odd/a": "a", "text.gz": gzipSync("no tar"), "bomb.gz": gzipSync(Buffer.alloc(200 << 20)) });
   await run("sh", "-ec", `for f in ustar gnu pax; do tar --format=$f -czf $f.gz -C deep .; done
     tar -czf twice.gz --hard-dereference -C odd a a; tar -czPf outside.gz odd/../odd/a; head -c 100 pax.gz >cut.gz
-    ln -s /etc odd/link; tar -czf link.gz -C odd link; truncate -s 65M odd/large; tar -czf large.gz -C odd large`);
+    ln -s /etc odd/link; tar -czf link.gz -C odd link; truncate -s 65M odd/large; tar -czf large.gz -C odd large
+    for f in gnu cut; do cp $f.gz $f-padded.gz; truncate -s %10240 $f-padded.gz; done; (cat gnu-padded.gz; echo x) >junk.gz
+    tar -b 2048 -czf wide-padded.gz -C deep .; truncate -s +1 wide-padded.gz`);
   const read = "A directory with 1 file";
   for (const [name, text] of Object.entries({
     ustar: read, gnu: read, pax: read, twice: '"a" occurs twice', outside: "is not a plain name", cut: "it cannot be decompressed", link: "is a link",
+    "gnu-padded": read, "wide-padded": read, "cut-padded": "it cannot be decompressed", junk: "it cannot be decompressed",
     text: "it does not contain a complete tar", large: "it exceeds the limit of 64 MiB", bomb: "it exceeds the limit of 64 MiB",
   })) {
     await kv(`put fleet tar.${name} --file ${name}.gz`);
@@ -169,6 +172,104 @@ test("a bucket of reports is a table of hosts", async () => {
   assert.equal(await page.getByRole("radio", { name: "Hosts" }).count(), 0);
 });
 
+test("a host is green only at the newest revision of its keys, and its output is text", async () => {
+  await kv("add app");
+  await kv("add reports");
+  await kv("put app web.port 1");
+  const report = (host, fields) => kv(`put reports ${host}.0123456789ab`, JSON.stringify({ host, bucket: "app", keys: "web.>", state: "applied", ...fields }));
+  const apply = () => kv("export app web.> --file web.json --report reports --host web");
+  await apply();
+  await kv("put app unrelated 1");
+  await report("elsewhere", { bucket: "missing", version: { filter: "web.>", revision: 1 } });
+  await report("recreated", { version: { filter: "web.>", revision: 1, epoch: "earlier" } });
+  await report("failed", { state: "check failed", output: `${markup}\r\n\x1b[31m  line 2\u202e\n${"x".repeat(300)}\n` });
+  await go("bucket/reports");
+  const host = (name) => page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
+  await host("web").locator(".good", { hasText: "applied" }).waitFor();
+  for (const name of ["elsewhere", "recreated"]) await see("not compared", host(name));
+  assert.equal(await page.locator(".hosts .good").count(), 1);
+  assert.equal(await page.getByLabel("Output on failed").innerText(), `${markup}\n‹ESC›[31m  line 2‹U+202E›\n${"x".repeat(300)}`);
+
+  await kv("put app web.host a");
+  await see("1 behind");
+  await see("of 3", host("web"));
+  assert.equal(await page.locator(".hosts .good").count(), 0);
+  await fits("behind");
+  await apply();
+  await host("web").locator(".good", { hasText: "applied" }).waitFor();
+
+  await kv("edit reports --ttl 1s --force");
+  await see("No reports");
+});
+
+test("a key that expires without a marker leaves the page, and can come back", async () => {
+  await kv("add brief");
+  const row = page.getByRole("option").filter({ hasText: "token" });
+  await go("bucket/brief/token");
+  for (const editing of [false, true]) {
+    await kv("put brief token v");
+    await row.waitFor();
+    await see(/^Revision \d$/);
+    if (editing) await button("Edit").click();
+    await kv("edit brief --ttl 1s --force");
+    await see(editing ? "This key has expired or was removed" : "Key not found");
+    await see("No keys yet");
+    await kv("edit brief --ttl 1h --force");
+  }
+  await button("Review").click();
+  await button("Save").click();
+  await row.waitFor();
+});
+
+test("a difference shows line endings and a byte order mark", async () => {
+  await kv("put fleet text", "a\nb\n");
+  await kv("put fleet text", "\ufeffa\nb\r\n");
+  await go("bucket/fleet/text");
+  await page.locator("h2.key", { hasText: "text" }).waitFor();
+  await page.getByRole("radio", { name: "History" }).check();
+  await see("‹BOM›");
+  assert.deepEqual(await page.locator(".diff > span").allTextContents(), ["− a\n", "− b\n", "+ ‹BOM›a\n", "+ b‹CR›\n"]);
+  await fits("invisible");
+});
+
+test("Escape returns the focus", async () => {
+  const escapeTo = async (element) => {
+    await page.keyboard.press("Escape");
+    await element.and(page.locator(":focus")).waitFor();
+  };
+  await go("bucket/app/web.port");
+  await page.locator("h2.key", { hasText: "web.port" }).waitFor();
+  await button("Delete").click();
+  await see("1 key to delete");
+  await escapeTo(button("Delete"));
+  await escapeTo(page.getByRole("listbox"));
+  await see("web.port", page.getByRole("option", { selected: true }));
+  await page.getByLabel("Filter or search").focus();
+  await escapeTo(page.getByRole("listbox"));
+  await button("Settings").click();
+  await button("Delete bucket…").click();
+  await page.getByRole("dialog", { name: /^Delete/ }).waitFor();
+  await escapeTo(button("Settings"));
+});
+
+test("text has the contrast of WCAG AA on every background, in both themes", async () => {
+  for (const colorScheme of ["dark", "light"]) {
+    await page.emulateMedia({ colorScheme });
+    const weak = await page.evaluate(() => {
+      const probe = document.body.appendChild(document.createElement("i"));
+      const luminance = (name) => {
+        probe.style.color = `var(--${name})`;
+        const [r, g, b] = getComputedStyle(probe).color.match(/\d+/g).map((c) => (c <= 10 ? c / 255 / 12.92 : ((c / 255 + 0.055) / 1.055) ** 2.4));
+        return 0.2126 * r + 0.7152 * g + 0.0722 * b;
+      };
+      const ratio = (a, b) => (Math.max(a, b) + 0.05) / (Math.min(a, b) + 0.05);
+      return ["text", "quiet", "main", "good", "warn", "bad"].flatMap((text) => ["page", "raised", "faint", "marked", "good-back", "warn-back", "bad-back"]
+        .filter((back) => ratio(luminance(text), luminance(back)) < 4.5).map((back) => `${text} on ${back}`));
+    });
+    assert.deepEqual(weak, [], colorScheme);
+  }
+});
+
 test("deleting a held lock warns", async () => {
   await kv("add locks");
   await kv("put locks plain v");
@@ -178,7 +279,7 @@ test("deleting a held lock warns", async () => {
     await page.locator("h2.key", { hasText: key }).waitFor();
     await button("Delete").click();
     const dialog = page.getByRole("dialog");
-    await see(warnings ? "deploy is a held lock. Its holder stops." : "1 key deleted", dialog);
+    await see(warnings ? "deploy is a held lock. Its holder stops." : "1 key to delete", dialog);
     assert.equal(await dialog.getByRole("alert").count(), warnings);
     if (warnings) await fits("lock");
     await button("Cancel").click();

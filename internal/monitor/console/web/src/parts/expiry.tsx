@@ -47,9 +47,10 @@ export function Expiry({ bucket, entry }: { bucket: Bucket; entry: Entry }) {
   const r = loaded?.answer?.revision === entry.revision ? loaded.answer : null;
   if (permanent || r?.expiry === "never") return <span>never expires</span>;
   if (!r || r.end === null) return loaded && <span>expiry unknown</span>;
-  const left = Math.max(r.end - performance.now(), 0);
-  const within = countdown(Math.ceil(left / 1_000));
+  const left = r.end - performance.now();
+  const within = countdown(Math.ceil(Math.max(left, 0) / 1_000));
   if (r.expiry === "lease") return <span>expires in {within} unless its lease is renewed</span>;
   if (r.expiry === "session") return <span>expires in {within} unless its client is connected</span>;
+  if (left <= 0) return <span>expired</span>;
   return <span>expires at {exact(new Date(Date.now() + left))}, in {within}{r.expiry === "bucket_ttl" && ", by the bucket's TTL"}</span>;
 }

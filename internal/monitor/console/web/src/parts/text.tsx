@@ -1,6 +1,6 @@
 // Text or bytes to read, and the difference between two. directory.tsx chooses between this and a list of files.
 import type { Change as Part } from "diff";
-import { colour, decode, hex, kindOf } from "../text";
+import { colour, decode, hex, kindOf, visible } from "../text";
 import { same } from "../changes";
 import { size } from "../format";
 import { Problem, useLoad } from "./ui";
@@ -39,7 +39,8 @@ function marked(line: string, other: string) {
   while (from < line.length && line[from] === other[from]) from++;
   let to = line.length;
   while (to > from && to - line.length + other.length > from && line[to - 1] === other[to - line.length + other.length - 1]) to--;
-  return from === 0 && to === line.length ? line : [line.slice(0, from), <b key="b">{line.slice(from, to)}</b>, line.slice(to)];
+  if (from === 0 && to === line.length) return visible(line);
+  return [visible(line.slice(0, from)), <b key="b">{visible(line.slice(from, to))}</b>, visible(line.slice(to))];
 }
 
 /** PlainDifference shows two values line by line, equal parts folded. */
@@ -69,7 +70,7 @@ export function PlainDifference({ before, after }: { before: Uint8Array | null; 
           const shown = lines.slice(0, linesMax).map((l, j) => (
             <span key={`${i}.${j}`} class={p.added ? "added" : "removed"}>
               {p.added ? "+ " : "− "}
-              {others.length === lines.length ? marked(l, others[j]!) : l}
+              {others.length === lines.length ? marked(l, others[j]!) : visible(l)}
               {"\n"}
             </span>
           ));

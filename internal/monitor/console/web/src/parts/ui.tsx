@@ -4,6 +4,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { signal } from "@preact/signals";
 import { message } from "../session";
 import { ago, exact, since } from "../format";
+import { useReturnFocus } from "./focus";
 
 const clock = signal(Date.now());
 setInterval(() => (clock.value = Date.now()), 1_000);
@@ -50,6 +51,7 @@ export function Loading({ text, done, total }: { text: string; done?: number; to
 export function Dialog(p: { title: string; wide?: boolean; onClose: () => void; children: ComponentChildren }) {
   const ref = useRef<HTMLDialogElement>(null);
   useEffect(() => ref.current?.showModal(), []);
+  useReturnFocus();
   return (
     <dialog
       ref={ref}

@@ -8,6 +8,7 @@ import { session } from "../session";
 import { type Bucket, keyCount, mayWrite, openBucket } from "../store";
 import { glance } from "../text";
 import { Tree, type TreeRow } from "../tree";
+import { focusList, useReturnFocus } from "../parts/focus";
 import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
 import { Retained } from "../parts/retained";
@@ -80,6 +81,7 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
   const late = lateOf(bucket.info);
   const c = bucket.info.config;
   const beside = open?.what === "new" || branch !== null || selected !== null;
+  useReturnFocus(beside);
   return (
     <main class={"bucket" + (beside ? " beside" : "") + (branch !== null ? " branch" : "")}>
       <section class="keys">
@@ -113,8 +115,9 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
             value={query}
             onInput={(e) => setQuery(e.currentTarget.value)}
             onKeyDown={(e) => {
-              if (e.key === "Escape") setQuery("");
-              if (/^(Escape|Enter|ArrowDown)$/.test(e.key)) e.currentTarget.blur(); // The list has the arrow keys then.
+              if (e.key === "Escape" && query) setQuery("");
+              else if (e.key === "Escape") focusList();
+              if (/^(Enter|ArrowDown)$/.test(e.key)) e.currentTarget.blur(); // The list has the arrow keys then.
             }}
           />
           {!hosts && <label class="check"><input type="checkbox" checked={inValues} disabled={wild} onChange={(e) => setInValues(e.currentTarget.checked)} />in values</label>}
@@ -214,7 +217,10 @@ function Row({ name, list }: { name: string; list: KeyList }) {
 /** useMark is the marked line: that of the open key, until the user moves on. It stays with its key while others come and go above it. */
 function useMark(selected: string | null, at: (i: number) => string | undefined, find: (key: string) => number): [number, (i: number) => void] {
   const [mark, setMark] = useState<{ i: number; key: string | undefined } | null>(null);
-  useEffect(() => setMark(null), [selected]);
+  useEffect(() => {
+    if (selected !== null) setMark(null);
+    return () => setMark((m) => m ?? (selected === null ? null : { i: 0, key: selected })); // Closing a key keeps the place.
+  }, [selected]);
   const set = (i: number) => setMark({ i, key: at(i) });
   if (!mark) return [selected === null ? -1 : find(selected), set];
   return [mark.key === undefined || at(mark.i) === mark.key ? mark.i : find(mark.key), set];

@@ -11,7 +11,7 @@ import { Difference } from "../parts/directory";
 import { Dialog, Empty, focused, Problem, useAction, useLoad } from "../parts/ui";
 
 const shownMax = 500;
-const words = { create: "new", update: "changed", delete: "deleted", same: "unchanged" } as const;
+const words = { create: "to create", update: "to change", delete: "to delete", same: "unchanged" } as const;
 
 interface Props {
   bucket: Bucket;

@@ -18,11 +18,17 @@ import { Changes } from "./changes";
 import { Ownership } from "./leases";
 import { Move } from "./transfer";
 
-/** useEntry follows a key: undefined until something is known, null if there never was one. */
+/** useEntry follows a key: undefined until something is known, null if it has neither a value nor a marker. */
 function useEntry(b: Bucket, key: string): { entry: Entry | null | undefined; error: unknown } {
   const [state, setState] = useState<{ entry: Entry | null | undefined; error: unknown }>({ entry: undefined, error: null });
   useEffect(() => {
-    const w = new Watch(b, { patterns: [key] }, (entry) => setState({ entry, error: null }), () => setState((s) => (s.entry === undefined ? { entry: null, error: null } : s)));
+    let latest: Entry | null = null;
+    const show = (entry: Entry | null) => {
+      latest = entry;
+      setState({ entry, error: null });
+    };
+    const removals = { removed: (_: string, revision: number) => (live(latest)?.revision ?? Infinity) <= revision && show(null), reset: () => (latest = null) };
+    const w = new Watch(b, { patterns: [key], removals }, show, () => show(latest));
     w.start().catch((error: unknown) => setState((s) => ({ ...s, error })));
     return () => w.stop();
   }, [b.stream, key]);
@@ -169,7 +175,9 @@ function TextEditor(p: { initial: string; kind: Kind; editor: (e: Editor) => voi
  * seen; what others write meanwhile is shown, and replaced only by who has seen it.
  */
 function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: Entry | null; onClose: (saved: boolean) => void }) {
-  const [seen, setSeen] = useState(p.base);
+  const [accepted, setSeen] = useState(p.base);
+  const vanished = !p.current && !!live(accepted);
+  const seen = vanished ? null : accepted;
   const [draft, setDraft] = useState<Uint8Array | null>(null); // set while the difference is looked at
   const [file, setFile] = useState<Uint8Array | null>(null);
   const [theirs, setTheirs] = useState(false);
@@ -231,6 +239,7 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
 
   return (
     <div class="edit" onKeyDown={onKey}>
+      {vanished && <p class="meanwhile" role="alert">This key has expired or was removed. Saving creates it again.</p>}
       {meanwhile && (
         <div class="meanwhile" role="alert">
           <p>

@@ -1,11 +1,14 @@
 // A bucket of reports as a table of hosts.
+import { Fragment } from "preact";
 import { useEffect, useMemo } from "preact/hooks";
+import { Followed } from "../followed";
 import { count, plural } from "../format";
 import type { KeyList } from "../keys";
 import { hasReport, liveness, type Report, reportKey, Reports, reportsMax } from "../reports";
 import { href } from "../route";
-import { matches } from "../session";
+import { matches, session } from "../session";
 import { type Bucket, keyCount } from "../store";
+import { visible } from "../text";
 import { Ago, Empty, Loading, Problem, Unknown, useLoad } from "../parts/ui";
 
 const rowsMax = 500;
@@ -30,10 +33,15 @@ export function Hosts({ bucket, query, selected }: { bucket: Bucket; query: stri
     return () => reports.close();
   }, [reports]);
   const all = reports.rows.value;
+  const followed = useMemo(() => new Followed(), [session.value?.user]);
+  useEffect(() => followed.follow(all ?? []), [followed, all]);
+  useEffect(() => () => followed.follow([]), [followed]);
+  followed.version.value;
+  const state = (r: Report) => stateOf(r, followed.newest(r));
   if (!all) return reports.error.value ? <Problem error={reports.error.value} /> : <Loading text="Loading reports…" />;
-  const rows = all.filter((r) => (/[*>]/.test(query) ? matches(query, r.key) : [r.host, r.path, r.bucket, r.keys, r.state, liveText(r)].some((t) => t.includes(query))));
+  const rows = all.filter((r) => (/[*>]/.test(query) ? matches(query, r.key) : [r.host, r.path, r.bucket, r.keys, state(r), liveText(r)].some((t) => t.includes(query))));
   const tally = new Map<string, number>();
-  for (const word of rows.map((r) => (liveness(r) === false ? "offline" : r.state))) tally.set(word, (tally.get(word) ?? 0) + 1);
+  for (const word of rows.map((r) => (liveness(r) === false ? "offline" : state(r)))) tally.set(word, (tally.get(word) ?? 0) + 1);
   return (
     <>
       <p class="about tally" role="status">
@@ -44,14 +52,21 @@ export function Hosts({ bucket, query, selected }: { bucket: Bucket; query: stri
         <div class="scroll hosts">
           <table aria-label="Hosts">
             <thead><tr><th>Host</th><th>State</th><th class="number">Revision</th><th>Live</th><th class="extra">Follows</th><th class="extra">Reported</th></tr></thead>
-            <tbody>{rows.slice(0, rowsMax).map((r) => <Host key={r.key} bucket={bucket} report={r} selected={r.key === selected} />)}</tbody>
+            <tbody>
+              {rows.slice(0, rowsMax).map((r) => (
+                <Fragment key={r.key}>
+                  <Host bucket={bucket} report={r} newest={followed.newest(r)} selected={r.key === selected} />
+                  {r.output && <Output report={r} />}
+                </Fragment>
+              ))}
+            </tbody>
           </table>
         </div>
       )}
       <p class="foot">
         {rows.length > rowsMax && `Showing ${rowsMax} of ${count(rows.length)}; use the filter to find the others. `}
         {reports.others.size > 0 && `The list has ${plural(reports.others.size, "other key")}. `}
-        Each state is the host's own latest report. Whether all hosts have the current version is decided by <code>cleat kv rollout</code>.
+        Each host's latest report is compared with the bucket that it follows. To check a whole rollout, run <code>cleat kv rollout</code>.
       </p>
     </>
   );
@@ -59,9 +74,19 @@ export function Hosts({ bucket, query, selected }: { bucket: Bucket; query: stri
 
 const liveText = (r: Report) => ({ true: "live", false: "offline", null: "unknown" })[`${liveness(r)}` as const];
 
-function Host({ bucket, report: r, selected }: { bucket: Bucket; report: Report; selected: boolean }) {
+const stateOf = (r: Report, newest: number | null) => (r.state === "applied" && newest !== null && newest !== r.revision ? "behind" : r.state);
+
+const notCompared = "The page cannot read all of these keys, or the bucket no longer has this revision.";
+
+function Output({ report: r }: { report: Report }) {
+  const text = visible(r.output.replace(/\r\n/g, "\n").trimEnd());
+  return <tr class="inner output"><td colSpan={6}><pre role="group" aria-label={`Output on ${r.host}`} tabIndex={0}>{text}</pre></td></tr>;
+}
+
+function Host({ bucket, report: r, newest, selected }: { bucket: Bucket; report: Report; newest: number | null; selected: boolean }) {
   const live = liveness(r);
-  const failed = r.state.endsWith("failed");
+  const state = stateOf(r, newest);
+  const current = state === "applied" && newest !== null && live !== false;
   return (
     <tr class={selected ? "selected" : ""}>
       <td>
@@ -69,12 +94,14 @@ function Host({ bucket, report: r, selected }: { bucket: Bucket; report: Report;
         <small>{r.path}</small>
       </td>
       <td>
-        <span class={failed ? "bad" : r.state === "applied" && live !== false ? "good" : ""}>{r.state}{r.reverted && ", reverted"}</span>
+        <span class={state.endsWith("failed") ? "bad" : state === "behind" ? "warn" : current ? "good" : ""}>{state}{r.reverted && ", reverted"}</span>
+        {state === "applied" && newest === null && <small title={notCompared}>not compared</small>}
         {r.error && <small title={r.error}>{r.error}</small>}
         {!!r.otherFiles && <small>{plural(r.otherFiles, "other file")}</small>}
       </td>
       <td class="number">
         {r.revision ?? <Unknown />}
+        {newest !== null && newest !== r.revision && <small>of {newest}</small>}
         {r.applied !== null && r.applied !== r.revision && <small>applied {r.applied}</small>}
       </td>
       <td>

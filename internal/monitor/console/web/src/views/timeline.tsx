@@ -6,6 +6,7 @@ import { go, href } from "../route";
 import { type Bucket, type Entry, mayWrite, openBucket } from "../store";
 import { type Change, Feed, stepOf } from "../timeline";
 import { glance } from "../text";
+import { useReturnFocus } from "../parts/focus";
 import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
 import { Retained } from "../parts/retained";
@@ -44,6 +45,7 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
   }, [feed]);
   const show = (moment: string | null) => go({ view: "timeline", bucket: bucket.name, at: moment });
   useKeys({ Escape: () => (at === null ? go({ view: "bucket", bucket: bucket.name, key: null }) : show(null)) });
+  useReturnFocus(at !== null);
 
   const submit = (e: SubmitEvent) => {
     e.preventDefault();
