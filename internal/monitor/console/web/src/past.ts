@@ -218,7 +218,7 @@ export async function planRollback(b: Bucket, pattern: string, at: Moment): Prom
   const byKey = (s: State) => new Map(s.entries.map((e) => [e.key, e]));
   const [earlier, present] = [byKey(then), byKey(current)];
   const { metadata, max_age } = b.info.config;
-  const inherits = metadata?.["cleat.keep_ttl"] === "true" && !max_age; // A write without a TTL gets that of the value it replaces.
+  const inherits = metadata?.["cleat.keep_ttl"] === "true"; // A write without a TTL gets that of the value it replaces.
   const filters = metadata?.["cleat.ephemeral"]?.split(/[, ]/).filter(Boolean) ?? [];
   const plan: Rollback = { changes: [], skipped: [], shapeRisk: "" };
   for (const key of [...new Set([...earlier.keys(), ...present.keys()])].sort(compare)) {
@@ -232,9 +232,11 @@ export async function planRollback(b: Bucket, pattern: string, at: Moment): Prom
       continue;
     }
     const remaining = was?.remaining ?? 0;
-    const never = remaining < 0 || (was && inherits && (is?.remaining ?? 0) > 0);
+    const inherited = was && inherits && remaining === 0 ? is?.remaining ?? 0 : 0;
+    let ttl = remaining < 0 || inherited > 0 ? "never" : "";
+    if (inherited && max_age) ttl = `${Math.ceil(max_age / 1e9)}s`; // "never" would exempt it from the bucket's TTL.
     const deadline = remaining > 0 ? began + remaining / 1e6 : 0;
-    plan.changes.push({ key, before: present.get(key) ?? null, after: was?.value ?? null, ttl: never ? "never" : "", deadline });
+    plan.changes.push({ key, before: present.get(key) ?? null, after: was?.value ?? null, ttl, deadline });
   }
   plan.shapeRisk = await shapeRisk(b, pattern, then, current, plan.changes);
   return plan;

@@ -749,7 +749,7 @@ step("locks, leases and sessions are listed and can be ended, and an edit keeps 
   await session.getByText("bob@APP").waitFor();
   await button(session, "End…").click();
   await button(page, "End").click();
-  await see(page, "1 key to delete");
+  await see(page, "1 key deleted");
   await session.waitFor({ state: "detached" });
   await see(page, "2 leases without keys");
   await page.getByRole("table", { name: "Locks" }).getByRole("link", { name: "report" }).click();

@@ -198,7 +198,7 @@ test("a host is green only at the newest revision of its keys, and its output is
   await apply();
   await host("web").locator(".good", { hasText: "applied" }).waitFor();
 
-  await kv("edit reports --ttl 1s --force");
+  await kv("edit reports --ttl 1s");
   await see("No reports");
 });
 
@@ -211,14 +211,27 @@ test("a key that expires without a marker leaves the page, and can come back", a
     await row.waitFor();
     await see(/^Revision \d$/);
     if (editing) await button("Edit").click();
-    await kv("edit brief --ttl 1s --force");
+    await kv("edit brief --ttl 1s");
     await see(editing ? "This key has expired or was removed" : "Key not found");
     await see("No keys yet");
-    await kv("edit brief --ttl 1h --force");
+    await kv("edit brief --ttl 1h");
   }
   await button("Review").click();
   await button("Save").click();
   await row.waitFor();
+});
+
+test("expired keys also leave a list that is read in pages", async () => {
+  await kv("add paged --storage memory");
+  for (let part = 0; part < 6; part++) {
+    await files({ txn: Array.from({ length: 900 }, (_, i) => `put k${part}.${i} v\n`).join("") });
+    await kv("txn paged txn");
+  }
+  await go("bucket/paged");
+  await see("5,400 keys, including delete markers");
+  await page.getByRole("option").locator("time").first().waitFor();
+  await kv("edit paged --ttl 1s");
+  await see("No keys yet");
 });
 
 test("a difference shows line endings and a byte order mark", async () => {
@@ -305,6 +318,18 @@ test("the remaining time is the server's", async () => {
   await kv("touch sessions own --ttl 30m");
   await see(/^expires at .*, in (30|2\d) min \d+ s$/);
   await fits("expiry");
+});
+
+test("a rollback does not give a value the TTL of the one that it replaces", async () => {
+  await kv("add kept --marker-ttl 1s --ttl 10h --keep-ttl --retain 1h");
+  await kv("put kept k good");
+  await kv("put kept k wrong --ttl 30m");
+  await go("timeline/kept/1");
+  await button("Roll back to here…").click();
+  await button("Roll back 1 key").click();
+  await see("Rolled back 1 key.");
+  await go("bucket/kept/k");
+  await see(/^expires at .*, in (10 h 0|9 h 5\d) min/);
 });
 
 test("the page had no error, and ran nothing that was stored", () => assert.deepEqual(wrong, []));

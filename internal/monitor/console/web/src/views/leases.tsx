@@ -76,7 +76,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
         <Problem error={attached.error.value ?? locks.error} />
         {!version ? !attached.error.value && <p class="quiet">Reading the keys…</p> : lockKeys.length === 0 ? <p class="quiet">None.</p> : (
           <table aria-label="Locks">
-            <thead><tr><th>Key</th><th>Holder</th><th class="number">Token</th><th class="wide">Age</th><th>Waiters</th><th /></tr></thead>
+            <thead><tr><th>Key</th><th>Holder</th><th class="number">Token</th><th class="wide">Age</th><th>Waiters</th><td /></tr></thead>
             <tbody>
               {locks.value?.map((l) => (
                 <tr key={l.entry.key}>
@@ -100,7 +100,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
         {matching?.length === 0 && <p class="quiet">None.</p>}
         {!!shown?.length && (
           <table aria-label="Leases and sessions">
-            <thead><tr><th>ID</th><th>Owner</th><th class="wide">TTL</th><th>Remaining</th><th>Keys</th><th /></tr></thead>
+            <thead><tr><th>ID</th><th>Owner</th><th class="wide">TTL</th><th>Remaining</th><th>Keys</th><td /></tr></thead>
             <tbody>
               {shown.slice(0, rowsMax).map((l) => {
                 const keys = keysOf.get(l.id)?.slice(0, keysMax) ?? [];
