@@ -47,7 +47,7 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 		return nil, err
 	}
 	s := &Session{
-		Conn:    &Conn{Movable: true},
+		Conn:    &Conn{Movable: !o.NoFailover},
 		Context: name,
 		URL:     firstOf(settings.URL, nats.DefaultURL),
 		Colors:  settings.ColorScheme,
@@ -58,6 +58,12 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	opts, err := settings.natsOptions()
 	if err != nil {
 		return nil, err
+	}
+	if o.NoFailover {
+		if n := len(serverURLs(s.URL)); n > 1 {
+			return nil, Usagef("--no-failover needs one server, but %d are configured: choose one with --server", n)
+		}
+		opts = append(opts, nats.IgnoreDiscoveredServers())
 	}
 	dialer, err := newDialer(settings.SocksProxy, o.Timeout)
 	if err != nil {

@@ -20,6 +20,7 @@ type Options struct {
 	Timeout        time.Duration
 	ConnectionName string
 	Trace          bool
+	NoFailover     bool // stay on the one server in URL
 
 	eventPrefix string // accepted for the nats tool's sake: no command here reads advisories
 	flags       *pflag.FlagSet
@@ -67,6 +68,7 @@ func (o *Options) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.TLSFirst, "tlsfirst", false, "start the TLS handshake before the server sends INFO")
 	fs.BoolVar(&o.TLSFirst, "tls-first", false, "same as --tlsfirst")
 	fs.BoolVar(&o.NoContext, "no-context", false, "ignore the selected context")
+	fs.BoolVar(&o.NoFailover, "no-failover", false, "stay on the one server in --server, even if it is cut off or down")
 	fs.BoolVar(&o.Trace, "trace", false, "print API requests and replies to standard error")
 	for _, alias := range []string{"domain", "tls-first", "js-event-prefix"} {
 		fs.Lookup(alias).Hidden = true

@@ -40,7 +40,7 @@ func effectOf(subject string) effect {
 func (c *Conn) NoteReply(h nats.Header) { c.cutOff.Store(h.Get(api.HeaderIsolated) != "") }
 
 // reroute sends a request, and sends it to other servers while those that it meets are cut off. It never repeats a
-// change whose outcome is unknown, and does nothing special unless the connection is Movable.
+// change whose outcome is unknown, and stays on its server unless the connection is Movable.
 //
 // A server may also be cut off without saying so, because it is older or has not noticed yet. One other server is tried
 // then, but only for a connection's first request or for a write of a key. A reconnect would otherwise interrupt the
@@ -48,7 +48,11 @@ func (c *Conn) NoteReply(h nats.Header) { c.cutOff.Store(h.Get(api.HeaderIsolate
 func reroute[T any](ctx context.Context, a API, e effect, request func() (T, error)) (T, error) {
 	c := a.conn
 	if !c.Movable {
-		return request()
+		result, err := request()
+		if c.cutOff.Load() && HasCode(err, CodeUnavailable) {
+			err = cutOffError(c.ConnectedServerName(), err)
+		}
+		return result, err
 	}
 	var refusing []string
 	for began, tries := time.Now(), 0; ; tries++ {
@@ -63,13 +67,17 @@ func reroute[T any](ctx context.Context, a API, e effect, request func() (T, err
 		if refused && c.cutOff.Load() {
 			again = !slices.Contains(refusing, server) || time.Since(began) < revisitFor
 			refusing = append(refusing, server)
-			err = ErrCutOff.Errorf("server %s is cut off from the majority of its cluster: %w", server, err)
+			err = cutOffError(server, err)
 		}
 		if !again || ctx.Err() != nil || !failover(err, true) || !a.awaitReconnect(ctx) {
 			return result, err
 		}
 		c.cutOff.Store(false)
 	}
+}
+
+func cutOffError(server string, refusal error) error {
+	return ErrCutOff.Errorf("server %s is cut off from the majority of its cluster: %w", server, refusal)
 }
 
 // awaitReconnect reports whether the connection is back in time. A write that is sent earlier would wait in the

@@ -77,7 +77,7 @@ func Explain(err error, bucket, key string) error {
 var kindHints = map[*natskv.Kind][]string{
 	natskv.ErrForeignOrigin: {"write to the origin instead: use --js-domain DOMAIN or another --context"},
 	natskv.ErrAtomicDenied:  {"the first transaction by a user who may edit the bucket enables them for all users"},
-	natskv.ErrCutOff: {"the request had no effect, and no server with the majority was found: list all servers in --server",
+	natskv.ErrCutOff: {"the request had no effect; to reach the majority, list all servers in --server, without --no-failover",
 		"if most servers are down, start them; to see which: cleat cluster status"},
 	lock.ErrMirror:       {"use the origin bucket, with --js-domain DOMAIN if it is in another domain"},
 	lock.ErrKeyInUse:     {"delete it, or choose another name for the lock"},
