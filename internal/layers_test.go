@@ -100,6 +100,7 @@ const policy = `
 	cli/export, cli/fleet < cli/apply < cmd/cleat;
 	sys/child < cli/adopt;
 	cli/kvclient, stream < cli/backup < cmd/cleat;
+	cli, sys/child < cli/dev < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;
 	cli/setup, cli/backup, node < cli/setup/preflight;
 	cli/setup/preflight, cli/clusterview < cli/setup/rollout < cmd/cleat;

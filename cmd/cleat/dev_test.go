@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -112,7 +113,11 @@ func startDev(t *testing.T, dir string, args ...string) *devRun {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &devRun{process.Background(t, exec.Command(exe, append([]string{"dev", "--port", "21222", "--dir", dir}, args...)...)), exe}
+	shift, err := port.Shift(4222, 4223, 4224, 4225, 6222, 6223, 6224, 6225, 8222, 8223, 8224, 8225)
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &devRun{process.Background(t, exec.Command(exe, append([]string{"dev", "--port", strconv.Itoa(4222 + shift), "--dir", dir}, args...)...)), exe}
 	t.Cleanup(func() {
 		_ = d.Signal(os.Interrupt)
 		<-d.Done()

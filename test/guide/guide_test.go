@@ -144,7 +144,7 @@ func newReader(t *testing.T) *reader {
 	// A server without a port option gets the default ports, shifted.
 	wrapper := fmt.Sprintf(`#!/bin/sh
 case "$1 $*" in
-"server "*" -c "* | "init "*" --check") ;;
+"server "*" -c "* | "init "*" --check" | "dev dev "[a-z]*) ;;
 "server "*) shift; set -- server -p %d -m %d ${GUIDE_CONFIG:+-c "$GUIDE_CONFIG"} "$@" ;;
 "dev "* | "init "*) command=$1; shift; set -- $command --port %[1]d "$@" ;;
 esac

@@ -1,0 +1,91 @@
+//go:build unix
+
+package main_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
+)
+
+// Every fault also reaches a server that was restarted by hand, and the directory works without cleat dev afterward.
+func TestDevFaults(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), strings.Repeat("a long name ", 10))
+	d := startDev(t, dir)
+	urls, _ := d.servers(t)
+	expect := func(code int, text string, args ...string) {
+		t.Helper()
+		cmd := exec.Command(d.exe, args...)
+		out, _ := cmd.CombinedOutput()
+		if cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), text) {
+			t.Fatalf("%q: %v, want %d and %q:\n%s", args, cmd.ProcessState, code, text, out)
+		}
+	}
+	fault := func(args ...string) {
+		t.Helper()
+		expect(0, "Server n", append([]string{"dev", "--dir", dir}, args...)...)
+	}
+	on := func(server int, line string) []string {
+		return append(strings.Fields(line), "--no-context", "--no-failover", "-s", urls[server])
+	}
+	eventually := func(text string, args []string) {
+		t.Helper()
+		wait.True(t, strings.Join(args, " "), func() bool {
+			out, _ := exec.Command(d.exe, args...).CombinedOutput()
+			return strings.Contains(string(out), text)
+		})
+	}
+	byHand := func(name string) *process.Program {
+		return process.Background(t, exec.Command(d.exe, "server", "-c", filepath.Join(dir, name, "server.conf")))
+	}
+	eventually("Bucket Name: B", on(0, "kv add B --replicas 3"))
+	expect(cli.ExitNotFound, "use one of n1, n2, n3", "dev", "kill", "n4", "--dir", dir)
+	expect(cli.ExitUsage, "needs one server", "kv", "ls", "--no-failover", "-s", strings.Join(urls, ","))
+
+	fault("kill", "n1")
+	expect(cli.ExitGeneral, "it is not running", "dev", "pause", "n1", "--dir", dir)
+	n1 := byHand("n1")
+	eventually("already leader", on(0, "cluster step-down B --to n1"))
+	nc, err := nats.Connect(urls[0], nats.NoReconnect())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	fault("isolate", "n1")
+	if ack, err := nc.Request("$KV.B.k", []byte("minority"), time.Second); err == nil && !strings.Contains(string(ack.Data), `"error"`) {
+		t.Fatalf("the isolated leader replied %s", ack.Data)
+	}
+	eventually("second", on(1, "kv put B k second"))
+	eventually("server n1 is cut off", on(0, "kv get B k"))
+	fault("restore", "n1")
+	eventually("second", on(0, "kv get B k"))
+
+	fault("pause", "n1")
+	expect(cli.ExitUnavailable, "cannot connect", on(0, "kv get B k --timeout 500ms")...)
+	for _, name := range []string{"n2", "n3", "n1"} {
+		fault("kill", name)
+	}
+	<-n1.Done()
+	fault("restore")
+	eventually("second", on(2, "kv get B k"))
+
+	fault("pause", "n2")
+	d.end(t)
+	expect(cli.ExitUnavailable, "no development cluster is running", "dev", "restore", "--dir", dir)
+	if _, err := os.Stat(filepath.Join(dir, "control.json")); err == nil {
+		t.Error("the token is left behind")
+	}
+	byHand("n1")
+	byHand("n2")
+	eventually("second", on(0, "kv get B k"))
+}
