@@ -4,6 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // kvCommand is what the kv commands share.
@@ -28,7 +29,7 @@ A bucket maps keys to values. It can also keep a history of each key's earlier v
 	cmd.AddCommand(
 		k.addCommand(), k.editCommand(), k.infoCommand(), k.compactCommand(),
 		k.backupCommand(), k.restoreCommand(),
-		k.putCommand(), k.createCommand(), k.updateCommand(), k.incrCommand(), k.touchCommand(),
+		withBucketUsage(k.putCommand()), withBucketUsage(k.createCommand()), k.updateCommand(), k.incrCommand(), k.touchCommand(),
 		k.getCommand(), k.ttlCommand(), k.historyCommand(), k.revertCommand(),
 		k.delCommand(), k.purgeCommand(), k.watchCommand(), k.lsCommand(),
 		newTreeCommand(k), newExportCommand(k), newImportCommand(k), newDiffCommand(k), newTxnCommand(k), newLeaseCommand(k),
@@ -36,5 +37,19 @@ A bucket maps keys to values. It can also keep a history of each key's earlier v
 	)
 	k.addMessageFlags(cmd)
 	addLeaseFlags(k, cmd)
+	return cmd
+}
+
+// withBucketUsage adds a command's usage to the error for a missing bucket, if the arguments may be those of a store
+// without buckets, such as a key and a value.
+func withBucketUsage(cmd *cobra.Command) *cobra.Command {
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		err := run(cmd, args)
+		if len(args) <= 2 && kvclient.IsMissingBucket(err, args[0]) {
+			return cli.WithHints(err, "usage: "+cmd.UseLine())
+		}
+		return err
+	}
 	return cmd
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -97,6 +98,9 @@ func leaseGrantCommand(k *kvCommand) *cobra.Command {
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			l, err := r.GrantLease(ctx, args[0], ttl)
+			if _, notNumber := strconv.ParseUint(args[0], 10, 32); notNumber == nil && cli.ExitCode(err) == cli.ExitNotFound {
+				return cli.WithHints(err, "if you meant the TTL: cleat kv lease grant BUCKET --ttl "+args[0]+"s")
+			}
 			if err != nil {
 				return err
 			}
@@ -108,7 +112,7 @@ func leaseGrantCommand(k *kvCommand) *cobra.Command {
 		}),
 	}
 	cmd.Flags().Var(cli.NewDuration(&ttl, 10*time.Second), "ttl", "how long the lease lasts without a renewal")
-	return cmd
+	return withBucketUsage(cmd)
 }
 
 func leaseRenewCommand(k *kvCommand) *cobra.Command {

@@ -47,6 +47,9 @@ func BucketMissing(err error) bool { return errors.As(err, new(missingBucket)) }
 
 const listBucketsHint = "list buckets: cleat kv ls"
 
+// IsMissingBucket reports whether an error from Explain says that this bucket does not exist.
+func IsMissingBucket(err error, bucket string) bool { return errors.Is(err, missingBucket(bucket)) }
+
 // SuggestBucket replaces the advice to create a missing bucket if an existing one has a similar name.
 func (c Client) SuggestBucket(ctx context.Context, err error) error {
 	missing, ok := errors.AsType[missingBucket](err)
