@@ -16,7 +16,7 @@ import (
 // legal lists the names of the license files that must ship with the program.
 var legal = regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice)([.-].*)?$`)
 
-// licences lists the modules that the program links on any platform, each with its license, followed by the license
+// licences lists the modules that the program links on any platform and the console's packages, followed by their license
 // texts. An unrecognized license fails the release, so that a maintainer reviews it.
 func (r *release) licences() ([]byte, error) {
 	modules := map[string]string{} // directory by name and version
@@ -52,8 +52,10 @@ func (r *release) licences() ([]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		fmt.Fprintf(&list, "%-90s %s\n", name, strings.Join(kinds, ", "))
-		fmt.Fprintf(&texts, "\n%s\n%s\n\n%s\n", strings.Repeat("=", 100), name, text)
+		addLicense(&list, &texts, name, strings.Join(kinds, ", "), text)
+	}
+	if err := r.addConsoleLicenses(&list, &texts); err != nil {
+		return nil, err
 	}
 	return append(list.Bytes(), texts.Bytes()...), nil
 }

@@ -14,6 +14,8 @@ var (
 	heading   = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	link      = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	notInSlug = regexp.MustCompile(`[^\w\- ]`)
+
+	packageReadme = regexp.MustCompile(`/clients/\w+/README.md$`)
 )
 
 // eachFile calls f for the repository's files that have one of the extensions.
@@ -62,13 +64,19 @@ func TestLinks(t *testing.T) {
 	checked := 0
 	eachFile(t, func(page, text string) {
 		for _, m := range link.FindAllStringSubmatch(codeBlock.ReplaceAllString(text, ""), -1) {
-			if strings.Contains(m[1], "://") {
+			path, published := strings.CutPrefix(m[1], "https://github.com/cleatkv/cleat/blob/main/")
+			if strings.Contains(path, "://") {
 				continue
 			}
 			checked++
-			file, anchor, _ := strings.Cut(m[1], "#")
+			file, anchor, _ := strings.Cut(path, "#")
 			target := page
-			if file != "" {
+			switch {
+			case published:
+				target = "../../" + file
+			case file != "" && packageReadme.MatchString(page):
+				t.Errorf("%s: the relative link %s would break in a package registry", page, m[1])
+			case file != "":
 				target = filepath.Join(filepath.Dir(page), file)
 			}
 			if !resolves(target, anchor) {
