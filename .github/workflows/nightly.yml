@@ -15,7 +15,7 @@ jobs:
       suites: ${{ steps.list.outputs.suites }}
     steps:
       - uses: actions/checkout@v5
-      # The suite "kubernetes" boots its node only under cgroup v1, which these runners lack.
+      # The suite "kubernetes" has its own job, because these runners lack the cgroup v1 that its built-in node needs.
       - id: list
         run: echo "suites=$(grep -o '^[a-z][^ ]*' test/suites/suites.txt | grep -vx kubernetes | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
@@ -45,3 +45,20 @@ jobs:
       - run: make nightly
         env:
           PARTS: ${{ matrix.suite }}
+
+  kubernetes:
+    runs-on: ubuntu-latest
+    timeout-minutes: 200
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+      - uses: mamba-org/setup-micromamba@v2 # scripts/deps.sh installs SeaweedFS with it.
+        with:
+          init-shell: none
+      - run: sudo apt-get update && sudo apt-get install -y busybox nginx
+      - run: kind create cluster --kubeconfig "$RUNNER_TEMP/kind.yaml" --wait 5m # The runner has kind and kubectl.
+      - run: make chaos SUITE=kubernetes ARGS="-kubeconfig $RUNNER_TEMP/kind.yaml -context kind-kind -load kind,load,image-archive"

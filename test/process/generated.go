@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 
 	"github.com/cleatkv/cleat/test/port"
 )
@@ -42,7 +43,7 @@ func (c *Cluster) generate() error {
 	c.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
 	var hosts []string
 	for i, s := range c.Servers {
-		host := fmt.Sprint("127.0.2.", i+1)
+		host := generatedHost(i)
 		at := func(port int) string { return fmt.Sprint(host, ":", port+shift) }
 		s.Addr, c.routes[i], s.HTTP, s.API = at(4222), at(6222), at(8222), at(8223)
 		s.Name, s.tls, hosts = strings.ReplaceAll(host, ".", "-"), c.TLS, append(hosts, host)
@@ -55,12 +56,55 @@ func (c *Cluster) generate() error {
 			return err
 		}
 	}
-	if _, err := Output(c.Cleat("", "init", "prod", "--hosts", strings.Join(hosts, ","), "--port", fmt.Sprint(4222+shift))); err != nil {
+	args := []string{"init", "prod", "--hosts", strings.Join(hosts, ","), "--port", fmt.Sprint(4222 + shift)}
+	if !hasLoopbackRange() {
+		args = append(args, "--names", "127.0.0.1")
+	}
+	if _, err := Output(c.Cleat("", args...)); err != nil {
+		return err
+	}
+	if err := c.shareLoopback(); err != nil {
 		return err
 	}
 	authority, err := os.ReadFile(c.generated("ca.pem"))
 	c.TLS.RootCAs.AppendCertsFromPEM(authority)
 	return err
+}
+
+func generatedHost(server int) string { return fmt.Sprint("127.0.2.", server+1) }
+
+// hasLoopbackRange is false if 127.0.0.1 is the only loopback address, as on macOS.
+var hasLoopbackRange = sync.OnceValue(func() bool {
+	l, err := net.Listen("tcp", generatedHost(0)+":0")
+	return err == nil && l.Close() == nil
+})
+
+// shareLoopback moves the servers to ports of 127.0.0.1, unless they can have an address each.
+func (c *Cluster) shareLoopback() error {
+	if hasLoopbackRange() {
+		return nil
+	}
+	var moves []string
+	for i, s := range c.Servers {
+		for _, address := range []*string{&s.Addr, &c.routes[i], &s.HTTP, &s.API} {
+			shared, err := port.Address()
+			if err != nil {
+				return err
+			}
+			moves = append(moves, *address, shared)
+			*address = shared
+		}
+	}
+	return filepath.WalkDir(c.generated(), func(path string, _ os.DirEntry, err error) error {
+		if err != nil || filepath.Ext(path) != ".conf" && filepath.Dir(path) != c.generated("contexts") {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(path, []byte(strings.NewReplacer(moves...).Replace(string(text))), 0o600)
+	})
 }
 
 var kvBlock = regexp.MustCompile(`(?ms)^kv \{$.*?^\}\n`)
@@ -88,12 +132,12 @@ func (c *Cluster) install(i int) error {
 	edits := strings.NewReplacer(
 		`key_file: "server-key.pem"`, `key_file: "server-key.pem", timeout: 20`,
 		"\nkv {", fmt.Sprintf("\nkv {\n  http: %q", s.API))
-	files, err := os.ReadDir(c.generated(hostOf(s.Addr)))
+	files, err := os.ReadDir(c.generated(generatedHost(i)))
 	if err != nil {
 		return err
 	}
 	for _, file := range files {
-		data, err := os.ReadFile(c.generated(hostOf(s.Addr), file.Name()))
+		data, err := os.ReadFile(c.generated(generatedHost(i), file.Name()))
 		if err != nil {
 			return err
 		}
@@ -122,8 +166,8 @@ func (c *Cluster) identities() ([]*tls.Config, error) {
 		return nil, nil
 	}
 	var all []*tls.Config
-	for _, s := range c.Servers {
-		pair, err := tls.LoadX509KeyPair(c.generated(hostOf(s.Addr), "server.pem"), c.generated(hostOf(s.Addr), "server-key.pem"))
+	for i := range c.Servers {
+		pair, err := tls.LoadX509KeyPair(c.generated(generatedHost(i), "server.pem"), c.generated(generatedHost(i), "server-key.pem"))
 		if err != nil {
 			return nil, err
 		}
