@@ -43,24 +43,24 @@ func TestFailover(t *testing.T) {
 	effort.Long(t)
 	programs := buildPrograms(t)
 	for _, access := range []struct {
-		name                    string
-		oneFails, withoutQuorum balancerCheck
-	}{
-		{"list", noBalancer, noBalancer},
-		// Without a quorum no server is ready, and clients with default options would stop reconnecting.
-		{"haproxy", checkReadiness, checkTCP},
-	} {
+		name  string
+		check balancerCheck
+	}{{"list", noBalancer}, {"haproxy", checkReadiness}} {
 		for _, servers := range []int{3, 5} {
 			t.Run(fmt.Sprintf("%s-%d", access.name, servers), func(t *testing.T) {
 				t.Parallel()
-				newSite(t, programs, servers, access.oneFails).failEachServer()
+				newSite(t, programs, servers, access.check).failEachServer()
 			})
 		}
 		t.Run(access.name+"-no-quorum", func(t *testing.T) {
 			t.Parallel()
-			newSite(t, programs, 3, access.withoutQuorum).loseQuorum()
+			newSite(t, programs, 3, access.check).loseQuorum(access.check)
 		})
 	}
+	t.Run("haproxy-tcp-no-quorum", func(t *testing.T) {
+		t.Parallel()
+		newSite(t, programs, 3, checkTCP).loseQuorum(checkTCP)
+	})
 }
 
 // site is a cluster and its clients.
@@ -178,9 +178,16 @@ func (s *site) commandsLeave(server int) {
 	}
 }
 
-func (s *site) loseQuorum() {
-	s.startRequester("default requests")
-	s.start("default watch.mjs", "node "+s.programs+"/default.mjs", printed)
+func (s *site) loseQuorum(check balancerCheck) {
+	get := "cleat kv get fleet other"
+	if check == checkReadiness {
+		// The balancer will accept nobody, so only clients with the failover options return, and commands must name a
+		// server; see docs/production.md#add-a-load-balancer.
+		get += " --no-failover -s " + s.servers[0].URL()
+	} else {
+		s.startRequester("default requests")
+		s.start("default watch.mjs", "node "+s.programs+"/default.mjs", printed)
+	}
 	s.recovery(0, time.Now(), 0)
 	s.gatherOn(0)
 	core := s.admin(0) // It cannot reconnect.
@@ -196,7 +203,7 @@ func (s *site) loseQuorum() {
 		_, err := sub.NextMsg(10 * time.Second)
 		must(s.t, err)
 	}
-	if out, _ := s.command("cleat kv get fleet other").CombinedOutput(); !strings.Contains(string(out), "server n0 is cut off") {
+	if out, _ := s.command(get).CombinedOutput(); !strings.Contains(string(out), "server n0 is cut off") {
 		s.t.Errorf("kv get printed:\n%s", out)
 	}
 	must(s.t, s.servers[1].Start())

@@ -52,6 +52,7 @@ type contest struct {
 }
 
 func startContest(t *testing.T, options process.Options) *contest {
+	requirePackages(t)
 	var once sync.Once
 	options.Prepare = func(s *process.Server) {
 		once.Do(func() { addLockUser(t, filepath.Join(filepath.Dir(s.Dir), "prod")) })

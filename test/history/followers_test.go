@@ -66,8 +66,11 @@ func (w *world) watcher() func() error {
 		got, want := maps.Clone(seen), w.contents()
 		maps.DeleteFunc(got, func(key, _ string) bool { return want[key] == "" }) // The protocol has no event for a lost key.
 		if w.holes && w.before != nil && got["v.changed"] == lost {
-			// The client resumed by itself, before a failover replaced the value.
-			got["v.changed"] = want["v.changed"]
+			// A documented limit: a NATS client that resumes by itself may miss changes, and must be restarted; see
+			// docs/recovery.md#finish-a-recovery. It may keep exactly the lost value, and the other keys must match.
+			delete(got, "v.changed")
+			want = maps.Clone(want)
+			delete(want, "v.changed")
 		}
 		return compare(got, want)
 	}

@@ -42,6 +42,7 @@ type pastWrite struct {
 	key           string
 	first         uint64   // of its transaction
 	before, after liveKeys // before is the state that preceded the transaction
+	purged        bool
 }
 
 // pastModel remembers the whole history of a bucket whose window is so small that it keeps only the last few removals.
@@ -61,23 +62,30 @@ func (m *pastModel) open() *natskv.Bucket {
 
 func (m *pastModel) last() uint64 { return uint64(len(m.writes) - 1) }
 
-// before returns the state before a revision and its transaction. A purge erases the headers that mark a transaction, so
-// one that has only purged members left counts as separate writes (ADR 76).
-func (m *pastModel) before(revision uint64) liveKeys {
+// before returns the acceptable states before a revision and its transaction. A purge erases the headers that mark a
+// transaction. If all members that the window must still have are purged, they may count as separate writes (ADR 76).
+func (m *pastModel) before(revision uint64) []liveKeys {
 	w := m.writes[revision]
-	marked := w.first == revision
-	if !marked {
-		later := api.ReadAtRequest{Changes: &api.RevisionRange{From: w.first, To: m.last()}, NoValues: true}
-		_, err := m.open().Changes(m.ctx, ">", later, func(e *api.PastEntry) error {
-			marked = marked || !e.Erased && m.writes[e.Revision].first == w.first
-			return nil
-		})
-		m.check(err)
+	if w.first == revision {
+		return []liveKeys{w.before}
 	}
-	if !marked {
-		return m.writes[revision-1].after
+	hasMember := func(writes []pastWrite, purged bool) bool {
+		return slices.ContainsFunc(writes, func(o pastWrite) bool { return o.first == w.first && o.purged == purged })
 	}
-	return w.before
+	inWindow := m.writes[min(m.open().Window.OldestRevision, m.last())+1:]
+	if !hasMember(m.writes, true) || hasMember(inWindow, false) {
+		return []liveKeys{w.before}
+	}
+	return []liveKeys{w.before, m.writes[revision-1].after}
+}
+
+// purge records that the values written so far to the keys of a filter are erased.
+func (m *pastModel) purge(filter string) {
+	for i, w := range m.writes {
+		if w.after[w.key] != 0 && subject.Match(filter, w.key) {
+			m.writes[i].purged = true
+		}
+	}
 }
 
 // commit makes one write or transaction. The value of a put is its revision.
@@ -90,7 +98,10 @@ func (m *pastModel) commit(keys []string, op kv.Operation) {
 		if op == kv.Put {
 			m.live[key], ops[len(ops)-1].Value = m.last()+1, fmt.Append(nil, m.last()+1)
 		}
-		m.writes = append(m.writes, pastWrite{key, first, before, maps.Clone(m.live)})
+		if op == kv.Purge {
+			m.purge(key)
+		}
+		m.writes = append(m.writes, pastWrite{key: key, first: first, before: before, after: maps.Clone(m.live)})
 	}
 	b := m.open()
 	var err error
@@ -126,6 +137,7 @@ func (m *pastModel) step() {
 		s, err := m.JS.Stream(m.ctx, "KV_B")
 		m.check(err)
 		m.check(s.Purge(m.ctx, jetstream.WithPurgeSubject("$KV.B.a.>")))
+		m.purge("a.>")
 		m.live = m.live.matching("b.>")
 	default:
 		m.check(m.store.PurgeDeletes(m.ctx, jetstream.DeleteMarkersOlderThan(-1)))
@@ -144,7 +156,7 @@ func (m *pastModel) resize(bytes int) {
 var hintedRollback = regexp.MustCompile(`kv rollback B .*--(before|to) (\d+)( --from-backup)?`)
 
 // answers reports whether a read succeeds. It fails the test if the answer is wrong, or a refusal has a wrong hint.
-func (m *pastModel) answers(at *Moment, filter string, want liveKeys) bool {
+func (m *pastModel) answers(at *Moment, filter string, want ...liveKeys) bool {
 	name := strings.Join(at.Flag(), " ")
 	entries, err := Past{m.Client, "B", at}.read(m.ctx, m.open(), filter)
 	if refusal, ok := errors.AsType[*cli.Error](err); ok && strings.Contains(err.Error(), "outside the retention window") {
@@ -161,8 +173,8 @@ func (m *pastModel) answers(at *Moment, filter string, want liveKeys) bool {
 			m.t.Fatalf("%s %s: %+v", filter, name, e)
 		}
 	}
-	if want = want.matching(filter); !maps.Equal(got, want) {
-		m.t.Fatalf("%s %s: got %v, want %v", filter, name, got, want)
+	if !slices.ContainsFunc(want, func(keys liveKeys) bool { return maps.Equal(got, keys.matching(filter)) }) {
+		m.t.Fatalf("%s %s: got %v, want the matching keys of one of %v", filter, name, got, want)
 	}
 	return true
 }
@@ -180,7 +192,7 @@ func (m *pastModel) checkHints(hints []string, filter string) {
 		switch {
 		case words[3] == "":
 			m.seen["hint within the window"]++
-			if !m.answers(MomentBefore(revision), filter, m.before(revision)) {
+			if !m.answers(MomentBefore(revision), filter, m.before(revision)...) {
 				m.t.Fatalf("refused: %s", hint)
 			}
 		case words[1] == "to":
@@ -216,12 +228,12 @@ func (m *pastModel) checkStates() {
 				continue
 			}
 			before := m.before(revision)
-			if known := m.answers(MomentBefore(revision), filter, before); !known && w.first > start {
+			if known := m.answers(MomentBefore(revision), filter, before...); !known && w.first > start {
 				m.t.Fatalf("%s before %d is refused, although the window starts at %d", filter, revision, start)
 			}
 			if older := (Past{m.Client, "B", MomentBefore(revision)}); w.first > start { // As with a server before 0.8.
 				m.check(older.resolveBefore(m.ctx, b, filter))
-				if !m.answers(older.At, filter, before) {
+				if !m.answers(older.At, filter, before...) {
 					m.t.Fatalf("the fallback for %s before %d is refused", filter, revision)
 				}
 			}
