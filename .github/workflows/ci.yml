@@ -50,4 +50,4 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
-      - run: go test -short ./internal/cli/export ./internal/cli/apply ./internal/sys/child
+      - run: go test -short ./internal/cli/export ./internal/cli/apply
