@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -29,6 +30,9 @@ type fleet struct {
 }
 
 func newFleet(t *testing.T, cfg jetstream.KeyValueConfig) *fleet {
+	if runtime.GOOS == "windows" {
+		t.Skip("SKIPPED: the server does not run on Windows")
+	}
 	f := &fleet{t: t, ctx: t.Context()}
 	server, err := embedded.Start()
 	f.check(err)
