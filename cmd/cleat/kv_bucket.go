@@ -351,7 +351,7 @@ func removesSetting(old, edited *jetstream.StreamConfig) bool {
 			return true
 		}
 	}
-	return old.SubjectDeleteMarkerTTL != 0 && edited.SubjectDeleteMarkerTTL == 0 || old.AllowMsgTTL && !edited.AllowMsgTTL
+	return old.SubjectDeleteMarkerTTL != 0 && edited.SubjectDeleteMarkerTTL == 0
 }
 
 // duplicateWindow is the duplicate window that clients give a bucket with this TTL.
@@ -379,7 +379,7 @@ func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstrea
 			cfg.Duplicates = duplicateWindow(b.ttl)
 		}
 	})
-	change("marker-ttl", func() { cfg.SubjectDeleteMarkerTTL, cfg.AllowMsgTTL = b.markerTTL, b.markerTTL != 0 })
+	change("marker-ttl", func() { cfg.SubjectDeleteMarkerTTL, cfg.AllowMsgTTL = b.markerTTL, cfg.AllowMsgTTL || b.markerTTL != 0 })
 	change("replicas", func() { cfg.Replicas = int(b.replicas) })
 	change("max-value-size", func() { cfg.MaxMsgSize = int32(cmp.Or(b.maxValueSize, -1)) })
 	change("max-bucket-size", func() { cfg.MaxBytes = cmp.Or(b.maxBytes, -1) })
