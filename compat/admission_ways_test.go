@@ -118,7 +118,7 @@ var waysIn = []*wayIn{
 		},
 	},
 	{
-		name: "restore", covers: []string{"KindRestored"}, ownStream: true, exempt: exemptions(byServer, guardMessageSize, keptAsItWas),
+		name: "restore", covers: []string{"KindRestored", "KindRestoredExact"}, ownStream: true, exempt: exemptions(byServer, guardMessageSize, keptAsItWas),
 		send: func(c *guardCell, key string, size int) { restoreArchive(c, key, "t."+key, size, 0) },
 		capture: func(c *guardCell, subject string) bool {
 			return restoreArchive(c, rand.Text(), subject, smallValue, 0)

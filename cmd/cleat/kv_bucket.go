@@ -296,6 +296,7 @@ It warns if the change discards data, as a shorter TTL, history or retention win
 			var preview *editRecord
 			var origin api.OriginRules
 			if b.noMirror {
+				warnOfMissedChanges(ctx, r.Client, args[0])
 				if origin, err = r.OriginRules(ctx, args[0]); err != nil {
 					return kvclient.Explain(err, args[0], "")
 				}
@@ -328,7 +329,7 @@ It warns if the change discards data, as a shorter TTL, history or retention win
 			}
 			r.warnOfMarkerTTL(b, &cfg)
 			if b.noMirror {
-				noteOriginTTLs(args[0], &cfg, origin)
+				noteOriginTTLs(args[0], info, &cfg, origin)
 				if err := r.finishPromotion(ctx, args[0], info); err != nil {
 					return err
 				}

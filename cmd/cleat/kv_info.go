@@ -125,6 +125,7 @@ func (r *clientRun) showStatus(ctx context.Context, kv jetstream.KeyValue) error
 	if info.Mirror != nil || len(info.Sources) > 0 {
 		warnOfMissedChanges(ctx, r.Client, kv.Bucket())
 	}
+	r.warnOfUnmovedKeys(ctx, kv.Bucket(), info)
 	if r.out.Structured() {
 		return r.out.Object(newInfoRecord(kv.Bucket(), info))
 	}
@@ -212,7 +213,7 @@ func warnOfMissedChanges(ctx context.Context, c kvclient.Client, bucket string) 
 	for _, origin := range append(info.Sources, info.Mirror) {
 		if origin != nil && origin.Missed != nil {
 			note(fmt.Sprintf("warning: bucket %s has missed changes of %s, so it may hold values that were deleted or purged there; see: %s",
-				bucket, kv.Label(origin.Name), c.Target.Command("cluster", "check")))
+				bucket, kv.Label(origin.Name), c.Target.Command("cleat", "cluster", "check")))
 		}
 		if origin != nil && origin.Skipped != nil {
 			note(fmt.Sprintf("warning: bucket %s, a copy of %s, %s", bucket, kv.Label(origin.Name),

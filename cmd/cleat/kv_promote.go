@@ -18,6 +18,9 @@ func (r *clientRun) finishPromotion(ctx context.Context, bucket string, before *
 	if origin := before.Config.Mirror; origin != nil {
 		note(fmt.Sprintf("warning: if %s replaces %s, the origin must stay stopped; otherwise both accept writes and grant the same locks",
 			bucket, kv.Label(origin.Name)))
+		if m := before.Mirror; m != nil && m.Lag > 0 {
+			note(fmt.Sprintf("warning: %s was behind its origin, and lacks at least %s", bucket, cli.Plural(int(m.Lag), "change")))
+		}
 		r.warnOfOldServers(ctx, bucket, before)
 	}
 	moved, err := r.AdoptMirroredKeys(ctx, bucket)
@@ -31,6 +34,16 @@ func (r *clientRun) finishPromotion(ctx context.Context, bucket string, before *
 	return nil
 }
 
+// warnOfUnmovedKeys warns if a promotion was interrupted, or was done by another tool.
+func (r *clientRun) warnOfUnmovedKeys(ctx context.Context, bucket string, info *bucketInfo) {
+	ctx, cancel := context.WithTimeout(ctx, settleTime) // A denied request gets no reply.
+	defer cancel()
+	if info.State.Msgs > 0 && info.State.FirstSeq <= info.History.LastMirrored() && r.HasUnmovedKeys(ctx, bucket) {
+		note(fmt.Sprintf("warning: %s still stores keys under its origin's name, where clients do not find them; finish its promotion: %s",
+			bucket, r.Target.Command("cleat", "kv", "edit", bucket, "--no-mirror")))
+	}
+}
+
 // warnOfOldServers names what a promotion has not done, because the servers do not support it.
 func (r *clientRun) warnOfOldServers(ctx context.Context, bucket string, before *jetstream.StreamInfo) {
 	after, err := r.CopyInfo(ctx, bucket)
@@ -41,7 +54,7 @@ func (r *clientRun) warnOfOldServers(ctx context.Context, bucket string, before 
 		note("warning: the servers did not advance the revision, because they are not all upgraded; the origin's fencing tokens may be issued again")
 	}
 	if after.KeyEndFrom == 0 && before.State.Msgs > 0 {
-		note("warning: keys that had a TTL in the origin may expire late or never, because keeping their deadlines needs cleat's cluster format 16")
+		note("warning: keys that had a TTL in the origin may expire at another time or never, because keeping their deadlines needs cleat's cluster format 16")
 	}
 }
 
@@ -60,8 +73,11 @@ func (b *bucketFlags) inheritKeyTTLs(cfg *jetstream.StreamConfig, origin api.Ori
 	}
 }
 
-// noteOriginTTLs warns if a promoted mirror keeps keys for longer than its origin did.
-func noteOriginTTLs(bucket string, cfg *jetstream.StreamConfig, origin api.OriginRules) {
+// noteOriginTTLs warns if a promoted mirror may keep keys for longer than its origin did.
+func noteOriginTTLs(bucket string, before *jetstream.StreamInfo, cfg *jetstream.StreamConfig, origin api.OriginRules) {
+	if before.Config.Mirror != nil && before.State.Msgs > 0 && origin == (api.OriginRules{}) && cfg.SubjectDeleteMarkerTTL == 0 {
+		note(fmt.Sprintf("warning: the origin has not reported its settings; if it had --marker-ttl or --keep-ttl, give them to %s too", bucket))
+	}
 	if origin.MaxAge > 0 && (cfg.MaxAge == 0 || cfg.MaxAge > origin.MaxAge) {
 		note(fmt.Sprintf("warning: keys expired after %v in the origin, but do not in %s; to change that: %s", origin.MaxAge, bucket,
 			cli.Words("cleat", "kv", "edit", bucket, "--ttl", origin.MaxAge.String())))

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -61,7 +62,7 @@ func (s *Stream) admit(p *stream.Proposal) (settle func(result any, err error), 
 	}
 	w := s.writeOf(p)
 	charge, ok := account.Charge(w)
-	if !ok && w.Markers && s.deletes(p) {
+	if !ok && (w.Markers && s.deletes(p) || s.moves(p)) {
 		w.Force = true
 		charge, ok = account.Charge(w)
 	}
@@ -161,6 +162,15 @@ func (s *Stream) deletes(p *stream.Proposal) bool {
 		}
 		last, ok := machine.Hides(m)
 		return ok && kv.OperationOf(last.Header) == kv.Put && s.admission.hide(last.Seq)
+	})
+}
+
+// moves reports whether a command moves a key of a promoted mirror, which must work in a full account because the key is
+// unreadable until then. A server without a replica leaves the decision to the leader.
+func (s *Stream) moves(p *stream.Proposal) bool {
+	machine := s.Machine()
+	return p.Kind() == stream.KindPublish && p.EachMessage(func(m stream.Message) bool {
+		return header.Has(m.Header, api.HeaderMove) && (machine == nil || machine.Moves(m))
 	})
 }
 

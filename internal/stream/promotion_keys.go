@@ -43,7 +43,10 @@ func (a *apply) rewrite(m storage.Message, p *publish, r *Result) error {
 	if p.name != m.Subject {
 		seqs := a.oldest(m.Subject, 0, 1<<63)
 		a.reportRemoved(seqs...)
-		if err := a.removeSeqs(m.Subject, seqs); err != nil {
+		end := a.erasing(m.Subject, m.Seq, false) // A retention window would otherwise hold a second copy of every value.
+		err := a.removeSeqs(m.Subject, seqs)
+		end()
+		if err != nil {
 			return err
 		}
 	}
@@ -71,6 +74,18 @@ func (a *apply) restoreDeadline(m *storage.Message) error {
 func (a *apply) moves(p *publish) bool {
 	return p.header != nil && a.lineage.History != nil && a.set != nil && a.set.Exact &&
 		header.Has(p.header, api.HeaderMove) && a.lineage.History.LastMirrored() > 0
+}
+
+// Moves reports whether a put is a move that is no larger than the revision that it removes, so that it may exceed a quota. Only
+// one move of each key succeeds. Any goroutine may call it.
+func (s *Stream) Moves(put Message) bool {
+	seq, ok := parseUint(header.Get(put.Header, api.HeaderMove))
+	set := s.settings.Load()
+	if !ok || set == nil || !set.Exact || seq > s.lineage.Load().History.LastMirrored() {
+		return false
+	}
+	m, err := s.engine.Load(seq)
+	return err == nil && len(put.Header)-AuditBytes(put.Header)+len(put.Data) <= len(m.Header)+len(m.Data)+smallMarkerMax
 }
 
 // move applies a put with api.HeaderMove. It fails like a create if the key exists, or if the mirrored revision is gone.

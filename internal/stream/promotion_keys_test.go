@@ -72,7 +72,14 @@ func TestMoveIsNoWayAroundLimitsOrKeys(t *testing.T) {
 	c := newCopy(t, origin, true, nil)
 	c.foreign = true
 	c.mustFollow()
+	exempt := func(size int) bool {
+		return c.s.Moves(Message{c.subjectOf("a"), headerBlock(api.HeaderMove, "1"), make([]byte, size)})
+	}
+	early := exempt(1)
 	c.promote()
+	if early || !exempt(1) || exempt(450) {
+		t.Error("only the true move of a promoted mirror may exceed a quota")
+	}
 	c.putKey("b", "newer")
 	if c.move("other", 1, nil) == nil || c.move("a", 1, make([]byte, 450)) == nil || c.move("b", 2, []byte("2")) == nil {
 		t.Error("a move took another key, exceeded the limit or replaced a newer value")

@@ -49,20 +49,10 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 	if err != nil || s.CachedInfo().State.Msgs == 0 {
 		return 0, err
 	}
-	first, err := s.GetMsg(ctx, s.CachedInfo().State.FirstSeq) // Mirrored messages precede all others.
-	if errors.Is(err, jetstream.ErrMsgNotFound) {              // It has just expired.
-		first, err = s.GetMsg(ctx, 1, jetstream.WithGetMsgSubject(">"))
-	}
-	if errors.Is(err, jetstream.ErrMsgNotFound) {
-		return 0, nil
-	} else if err != nil {
+	origin, err := foreignName(ctx, s, bucket)
+	if origin == "" {
 		return 0, err
 	}
-	tokens := strings.SplitN(first.Subject, ".", 3)
-	if len(tokens) < 3 || tokens[1] == bucket || first.Subject != kv.Subject(tokens[1], tokens[2]) {
-		return 0, nil
-	}
-	origin := tokens[1]
 	info, err := c.CopyInfo(ctx, bucket)
 	if err != nil {
 		return 0, err
@@ -108,6 +98,34 @@ func (c Client) AdoptMirroredKeys(ctx context.Context, bucket string) (moved int
 		}
 	}
 	return moved, s.Purge(ctx, jetstream.WithPurgeSubject(kv.Subject(origin, ">")))
+}
+
+// HasUnmovedKeys reports whether a promoted mirror is known to need AdoptMirroredKeys.
+func (c Client) HasUnmovedKeys(ctx context.Context, bucket string) bool {
+	s, err := c.JS.Stream(ctx, kv.StreamName(bucket))
+	if err != nil {
+		return false
+	}
+	origin, _ := foreignName(ctx, s, bucket) // The user may not be allowed to read it.
+	return origin != ""
+}
+
+// foreignName returns the name of the origin under which a promoted mirror stores keys, or "".
+func foreignName(ctx context.Context, s jetstream.Stream, bucket string) (string, error) {
+	first, err := s.GetMsg(ctx, s.CachedInfo().State.FirstSeq) // Mirrored messages precede all others.
+	if errors.Is(err, jetstream.ErrMsgNotFound) {              // It has just expired.
+		first, err = s.GetMsg(ctx, 1, jetstream.WithGetMsgSubject(">"))
+	}
+	if errors.Is(err, jetstream.ErrMsgNotFound) {
+		return "", nil
+	} else if err != nil {
+		return "", err
+	}
+	tokens := strings.SplitN(first.Subject, ".", 3)
+	if len(tokens) < 3 || tokens[1] == bucket || first.Subject != kv.Subject(tokens[1], tokens[2]) {
+		return "", nil
+	}
+	return tokens[1], nil
 }
 
 // moveOf returns the put that moves a mirrored revision, without its subject. Before cluster format 16, it is an ordinary

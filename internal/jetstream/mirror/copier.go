@@ -647,8 +647,8 @@ func (c *copier) describe(i *api.StreamSourceInfo) {
 	c.describeLag(i)
 	c.describeMissed(i)
 	comparing, err := c.pruner.status()
-	if comparing {
-		i.Lag = max(i.Lag, 1) // A missed delete is a change that the mirror lacks.
+	if comparing || c.isFull() {
+		i.Lag = max(i.Lag, 1) // A missed delete or a refused write is a change that the mirror lacks.
 	}
 	if err != nil && i.Error == nil {
 		i.Error = api.ErrMirrorConsumerSetup.With("check for deleted keys: " + err.Error())
