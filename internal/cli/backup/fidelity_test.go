@@ -279,3 +279,20 @@ func TestRollbackInheritsNoTTL(t *testing.T) {
 		t.Errorf("the key has the TTL %s", got)
 	}
 }
+
+// The newest value comes and goes while no follower runs, so the backup knows only that it existed.
+func TestMissedValueDoesNotReviveItsPredecessor(t *testing.T) {
+	r := newRig(t)
+	b := must(r.js.CreateKeyValue(r.ctx, jetstream.KeyValueConfig{Bucket: "B", History: 5}))
+	r.edit("B", func(c *jetstream.StreamConfig) { c.AllowMsgTTL = true })
+	must(b.PutString(r.ctx, "k", "replaced"))
+	w, _ := r.follow()
+	w.close()
+	must(r.js.Publish(r.ctx, "$KV.B.k", []byte("current"), jetstream.WithMsgTTL(time.Second)))
+	r.awaitMessages("B", 0)
+	r.follow()
+	r.expect(r.timeOf(2), "")
+	if !strings.Contains(r.notes, "lacks 1 message") {
+		t.Errorf("notes: %q", r.notes)
+	}
+}

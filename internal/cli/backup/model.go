@@ -166,7 +166,7 @@ func (m *model) expire(now int64) {
 	}
 }
 
-// settle brings the model to what a reader would have seen at a time, and must be its last change. A read has the server
+// settle brings the model to what a reader would have seen at a time, after which it takes no more messages. A read has the server
 // write its overdue markers first. Until then a put can overtake a marker, and so keep the key's history.
 func (m *model) settle(now int64) {
 	m.expire(now)
@@ -175,6 +175,23 @@ func (m *model) settle(now int64) {
 			m.removeKey(e.subject)
 		}
 	}
+}
+
+// dropBlanks removes the revisions whose values are unknown, and returns their number. If a key's newest one may have had a
+// TTL, the whole key goes, because an earlier value would return for good.
+func (m *model) dropBlanks(blanks map[uint64]bool) (n uint64) {
+	for i := range int32(len(m.entries)) {
+		e := &m.entries[i]
+		if e.size == 0 || !blanks[e.seq] {
+			continue
+		}
+		if e.next < i && m.config.AllowMsgTTL {
+			m.removeKey(e.subject)
+		}
+		m.remove(i)
+		n++
+	}
+	return n
 }
 
 func (m *model) removeKey(key uint64) {

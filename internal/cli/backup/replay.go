@@ -193,10 +193,7 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 // revisions returns the revisions to restore, and the number of messages that are left out because they are erased.
 func (st *state) revisions(at time.Time) (seqs []uint64, erased uint64) {
 	st.model.settle(at.UnixNano())
-	all := st.model.count
-	for seq := range st.blanks {
-		st.model.purge(&api.Removal{Seqs: []api.SeqSpan{{seq, seq}}})
-	}
+	erased = st.model.dropBlanks(st.blanks)
 	st.messages, st.bytes = st.model.count, st.model.bytes
-	return st.model.revisions(), all - st.messages + st.unknown
+	return st.model.revisions(), erased + st.unknown
 }
