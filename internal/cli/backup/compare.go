@@ -51,7 +51,7 @@ func (t *track) checkSurplus(info *api.StreamInfo) error {
 	messages, explained := info.State.Msgs-t.model.count, was.ahead
 	switch a := info.Applied; {
 	case a == nil:
-		explained += t.model.expired.since(now.Add(-expiryLagMax).UnixNano())
+		explained += t.model.expired.since(info.TimeStamp.Add(-expiryLagMax).UnixNano())
 	case a.NextExpiry != 0 && a.NextExpiry <= a.Time:
 		explained += t.model.expired.since(a.NextExpiry)
 	}
