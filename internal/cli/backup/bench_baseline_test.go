@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -24,29 +25,38 @@ var (
 
 // BenchmarkAgainstBaseline measures a continuous backup and its restore with this build and a released one, each against
 // its own server. Half of the keys are in the full copy, and half in increments; every second key has a TTL. The builds
-// take turns to go first, and the results are the ratios of their medians.
+// run each phase at the same time, so that other load slows both alike. The results are the medians of the rounds' ratios.
 func BenchmarkAgainstBaseline(b *testing.B) {
 	if *baseline == "" {
 		b.Skip("needs -baseline")
 	}
-	builds, samples := [2]string{must(process.Command())[0], *baseline}, map[string][2][]float64{}
-	for round := 0; b.Loop(); round++ {
-		for _, i := range []int{round % 2, 1 - round%2} {
-			for name, value := range measureBuild(b, builds[i]) {
-				pair := samples[name]
-				pair[i] = append(pair[i], value)
-				samples[name] = pair
-			}
+	builds, ratios := [2]string{must(process.Command())[0], *baseline}, map[string][]float64{}
+	for b.Loop() {
+		var results [2]map[string]float64
+		var followed, done sync.WaitGroup
+		followed.Add(len(builds))
+		for i, cleat := range builds {
+			done.Go(func() { results[i] = measureBuild(b, cleat, &followed) })
 		}
+		done.Wait()
+		if b.Failed() {
+			b.FailNow()
+		}
+		for name, value := range results[0] {
+			ratios[name] = append(ratios[name], value/results[1][name])
+		}
+		b.Logf("%v, baseline %v", results[0], results[1])
 	}
-	median := func(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
-	for name, pair := range samples {
-		b.Logf("%s: %.2f, baseline %.2f", name, pair[0], pair[1])
-		b.ReportMetric(median(pair[0])/median(pair[1]), name+"/baseline")
+	for name, all := range ratios {
+		slices.Sort(all)
+		b.ReportMetric(all[len(all)/2], name+"/baseline")
 	}
 }
 
-func measureBuild(b *testing.B, cleat string) map[string]float64 {
+// measureBuild runs one round. It starts the restore once every build has finished following.
+func measureBuild(b *testing.B, cleat string, followed *sync.WaitGroup) map[string]float64 {
+	arrive := sync.OnceFunc(followed.Done)
+	defer arrive()
 	dir := b.TempDir()
 	defer os.RemoveAll(dir)
 	server := must(process.OpenCommand(dir, "", []string{cleat, "server"}))
@@ -74,6 +84,8 @@ func measureBuild(b *testing.B, cleat string) map[string]float64 {
 	_, peak := process.RSS(follower.Pid())
 	results := map[string]float64{"follower-cpu-s": process.CPU(follower.Pid()).Seconds(), "follower-MB": float64(peak) / 1e6}
 	follower.Kill()
+	arrive()
+	followed.Wait()
 
 	restore, began, before := command("backup", "restore", r.dir, "--bucket", "B", "--as", "copy"), time.Now(), process.CPU(server.Pid())
 	must(process.Output(restore))

@@ -236,7 +236,8 @@ func (m *model) link(e entry) {
 	m.entries = append(m.entries, e)
 	m.count, m.bytes = m.count+1, m.bytes+uint64(e.size)
 	if e.due != 0 {
-		heap.Push(&m.expiring, i)
+		m.expiring.indexes = append(m.expiring.indexes, i) // heap.Push would allocate.
+		heap.Fix(&m.expiring, len(m.expiring.indexes)-1)
 	}
 }
 

@@ -165,11 +165,12 @@ func (t *tail) add(m *nats.Msg) bool {
 // decode returns a delivered message in the form of an archive.
 func (t *tail) decode(m *nats.Msg, meta *nats.MsgMetadata) *storage.Message {
 	msg := &storage.Message{Seq: meta.Sequence.Stream, Time: meta.Timestamp.UnixNano(), Subject: m.Subject, Data: m.Data}
-	if t.timed == nil || len(m.Header) == 0 {
+	exact := m.Header[header.ExactDeadline] // The server's value comes first.
+	// Without one, the deadline is that of the TTL header, which is also what most configurations derive.
+	if c := t.timed; c == nil || len(exact) == 0 && c.AllowMsgTTL && c.SubjectDeleteMarkerTTL%time.Second == 0 {
 		msg.Header = encodeHeader(m.Header)
 		return msg
 	}
-	exact := m.Header[header.ExactDeadline] // The server's value comes first.
 	delete(m.Header, header.ExactDeadline)
 	if len(exact) > 1 {
 		m.Header[header.ExactDeadline] = exact[1:]
@@ -333,8 +334,15 @@ func encodeHeader(h nats.Header) []byte {
 	if len(h) == 0 {
 		return nil
 	}
-	b := []byte("NATS/1.0\r\n")
-	names := slices.Sorted(maps.Keys(h))
+	names, size := make([]string, 0, 8), len(header.Empty)
+	for name, values := range h {
+		names = append(names, name)
+		for _, value := range values {
+			size += len(name) + len(value) + len(": \r\n")
+		}
+	}
+	slices.Sort(names)
+	b := append(make([]byte, 0, size), header.Line...)
 	if i := slices.Index(names, api.HeaderWriter); i > 0 { // The server expects the writer first.
 		names = slices.Insert(slices.Delete(names, i, i+1), 0, api.HeaderWriter)
 	}
