@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	removedKeys    = 30_000
+	removedKeys    = 20_000
 	removalTimeout = 2 * time.Minute
 )
 
@@ -36,7 +36,8 @@ func removalTable() table {
 	for _, w := range suite {
 		if setting, ok := strings.CutPrefix(w.name, "removals-"); ok {
 			for _, s := range w.steps {
-				t.rows = append(t.rows, newRow(fmt.Sprintf("%s: %s of %s keys, ms", setting, s.name, figure(removedKeys)), w.name+"/"+s.name, wait))
+				title, at := fmt.Sprintf("%s: %s of %s keys, ms", setting, s.name, figure(removedKeys)), w.name+"/"+s.name
+				t.rows = append(t.rows, newRow(title, at, wait), newRow("CPU per key, µs", at, cpu))
 			}
 		}
 	}
@@ -61,11 +62,14 @@ func removal(remove func(context.Context, *natsDriver, jetstream.Stream) error) 
 		if err != nil {
 			return nil, err
 		}
-		began := time.Now()
-		if err := remove(ctx, d, s); err != nil {
+		m := t.meter(func() int64 {
+			err = remove(ctx, d, s)
+			return removedKeys
+		})
+		if err != nil {
 			return nil, err
 		}
-		took := time.Since(began)
+		m[wait] = 1000 * removedKeys / m[rate]
 		if left, err := d.deleteByFilter(ctx, true); err != nil {
 			return nil, err
 		} else if left > 0 {
@@ -75,7 +79,7 @@ func removal(remove func(context.Context, *natsDriver, jetstream.Stream) error) 
 			return nil, err
 		}
 		d.close()
-		return metrics{wait: took.Seconds() * 1000}, d.setup()
+		return m, d.setup()
 	}
 }
 
