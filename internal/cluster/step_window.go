@@ -6,7 +6,7 @@ import "time"
 // the delay that they cause, and the permitted delay follows the round trip.
 const (
 	stepsInFlightMax = 32
-	stepDelayMin     = 15 * time.Millisecond
+	stepDelayMin     = 30 * time.Millisecond
 	stepDelayMax     = 150 * time.Millisecond
 )
 

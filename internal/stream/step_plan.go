@@ -103,7 +103,7 @@ func skipStep(seq uint64) Purge {
 
 // stride returns the distance between steps that each visit up to n subjects. They overlap, so that new subjects seldom
 // open a gap.
-func stride(n uint64) uint64 { return n - n/8 }
+func stride(n uint64) uint64 { return n - n/16 }
 
 // planDelete yields the steps that follow step; see applyDeleteKeys.
 func planDelete(r storage.Reader, step Purge, yield func(Purge) bool) {

@@ -24,9 +24,9 @@ func StepSizesOf(cfg *api.StreamConfig) StepSizes {
 	var s StepSizes
 	switch {
 	case rocks && retains:
-		s = StepSizes{Removals: 160, Expiries: 64, Markers: 128, Mirrored: 32, Window: 64}
+		s = StepSizes{Removals: 160, Expiries: 64, Markers: 224, Mirrored: 32, Window: 64}
 	case rocks:
-		s = StepSizes{Removals: 160, Expiries: 160, Markers: 160, Mirrored: 64, Window: 64}
+		s = StepSizes{Removals: 160, Expiries: 160, Markers: 224, Mirrored: 64, Window: 64}
 	case retains:
 		s = StepSizes{Removals: 400, Expiries: 200, Markers: 400, Mirrored: 48, Window: 192}
 	default:

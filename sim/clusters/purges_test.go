@@ -68,7 +68,11 @@ func (s *sweep) fill(h *host, steps int) (ok bool) {
 	if s.kind == expiry {
 		header = "Nats-TTL: 2"
 	}
-	s.keys = steps * int(stream.StepSizesOf(&cfg).Removals)
+	sizes := stream.StepSizesOf(&cfg)
+	s.keys = steps * int(sizes.Removals)
+	if s.kind == deleteKeys {
+		s.keys = steps * int(sizes.Markers)
+	}
 	var waits []func() (*message, error)
 	for i := range s.keys {
 		waits = append(waits, l.send(s.subject(i), header, []byte("v")))
@@ -303,7 +307,7 @@ func TestRemovalsTakeFewRoundTrips(t *testing.T) {
 }
 
 func TestRemovalsAcrossAFailover(t *testing.T) {
-	const steps, roundTrip = 40, 30 * time.Millisecond // More steps than can be in flight.
+	const steps, roundTrip = 34, 30 * time.Millisecond // More steps than can be in flight.
 	for seed, c := range []struct{ kind, via, failover string }{
 		{purgeAll, "follower", "crash"},
 		{purgeAll, "leader", "transfer"},
