@@ -323,6 +323,8 @@ func (a *apply) storeMarker(subj string, r *Result) error {
 		ttl:          messageTTL{after: ttl},
 		rollup:       rollupSubject,
 	}
+	// An expiry can overtake the final configuration of a restore, whose size limit has room for the markers.
+	p.defersEviction = a.set.Exact && a.set.Config.Restoring()
 	p.prior, _ = a.tx.Subject(subj)
 	var stored Result
 	err := a.store(p, &stored)

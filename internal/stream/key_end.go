@@ -112,7 +112,7 @@ func keyEndCovers(m *storage.Message, from uint64, inOrigin func(source string) 
 // keyDeadline returns the time at which a key ends together with its older revisions, or 0 if it does not. A read error
 // makes the commit fail.
 func (a *apply) keyDeadline(key storage.SubjectState) int64 {
-	if key.Msgs < 2 || a.set.Lifetimes.KeyEndFrom == 0 || a.set.Config.Restoring() {
+	if key.Msgs < 2 || a.set.Lifetimes.KeyEndFrom == 0 {
 		return 0
 	}
 	m, err := a.tx.Load(key.Last)
@@ -140,7 +140,7 @@ func (a *apply) endsAt(m *storage.Message) int64 {
 // endOvertaken ends a key that is written between its deadline and its expiry command. Otherwise its history and its past
 // would depend on which of the two comes first.
 func (a *apply) endOvertaken(p *publish) error {
-	if p.prior.Msgs < 2 || !a.overdue() || header.IsExpiryMarker(p.header) {
+	if p.prior.Msgs < 2 || !a.overdue() || a.set.Config.Restoring() || header.IsExpiryMarker(p.header) {
 		return nil
 	}
 	deadline := a.keyDeadline(p.prior)

@@ -33,6 +33,8 @@ type publish struct {
 	fits       bool // max_bytes has been applied to it; see checkCopiedBytes
 	rewritten  bool // it takes the place of a mirrored message; see rewrite
 	movedBytes int  // the size of that message, which may exceed the maximum value size
+
+	defersEviction bool // the next configuration applies the size limit
 }
 
 // rollup says which earlier messages a new one replaces.
@@ -335,7 +337,7 @@ func (a *apply) store(p *publish, r *Result) error {
 	if again := a.set.republish.make(&msg, p.prior.Last); again != nil {
 		r.Republish = append(r.Republish, again)
 	}
-	if err := a.noteSchedule(p, msg.Seq); err != nil || p.rewritten {
+	if err := a.noteSchedule(p, msg.Seq); err != nil || p.rewritten || p.defersEviction {
 		return err
 	}
 	return a.trimTotals()

@@ -95,3 +95,23 @@ func TestPastBetweenDeadlineAndMarker(t *testing.T) {
 	w.compare(a, a.MomentAt(int64(written+time.Second)), map[string]string{"k.a": "2=current"})
 	w.compare(a, a.MomentAt(int64(written+3*time.Second)), nil)
 }
+
+// The leader may propose an expiry as soon as the meta group has the final configuration, and so ahead of it.
+func TestExpiryThatOvertakesTheEndOfARestore(t *testing.T) {
+	for marker, want := range map[time.Duration]uint64{0: 1, time.Hour: 2} {
+		w := newWorld(t)
+		w.now = time.Minute
+		w.bucket(true, func(c *api.StreamConfig) {
+			c.Metadata = map[string]string{api.MetadataRestoring: "true"}
+			c.MaxMsgsPerSubject, c.AllowMsgTTL, c.SubjectDeleteMarkerTTL, c.Discard, c.MaxBytes = 5, true, marker, api.DiscardOld, 120
+		})
+		for i, m := range []storage.Message{{Subject: "a.kept"}, {Subject: "a.k"}, {Subject: "a.k", Expires: 9}} {
+			w.apply(AppendRestoredExact(nil, &Restored{Prev: uint64(i), Seq: uint64(i + 1), Time: 1, Subject: m.Subject}, m.Expires, false))
+		}
+		w.apply(EncodeKeyEnd(1))
+		w.apply(EncodeExpire())
+		if st := w.engine.State(); st.Msgs != want || st.FirstSeq != 1 {
+			t.Errorf("marker TTL %v: %+v", marker, st)
+		}
+	}
+}
