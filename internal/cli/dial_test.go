@@ -83,7 +83,9 @@ func TestConnectTriesNextServerWithoutAbandoningFirst(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n, began := &pacedNetwork{servers: c.servers}, time.Now()
 				nc, err := connectAny(t.Context(), n, "127.0.0.1:1, 127.0.0.1:2,127.0.0.1:3,", []nats.Option{nats.Timeout(5 * time.Second)})
-				defer nc.Close()
+				if err == nil {
+					defer nc.Close()
+				}
 				synctest.Wait()
 				if took := time.Since(began); !errors.Is(err, c.err) || took != c.took || len(n.dialed) != c.dialed {
 					t.Fatalf("error %v after %s and %d servers; want %v, %s and %d", err, took, len(n.dialed), c.err, c.took, c.dialed)
