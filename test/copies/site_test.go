@@ -1,0 +1,118 @@
+package copies
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/test/port"
+	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
+)
+
+// spareAccounts is the number of empty accounts on the hub. Each restore takes one, so that it keeps the buckets' names
+// without a server of its own.
+const spareAccounts = 8
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func baseConfig(domain string, s *process.Server, spare int) string {
+	text := fmt.Sprintf("server_name: %s-%s\nlisten: %q\nhttp: %q\njetstream { store_dir: %q, domain: %[1]s }\n",
+		domain, s.Name, s.Addr, s.HTTP, s.Data())
+	const account = "%s { jetstream: enabled, users: [{ user: %[1]s, password: %[1]s }] }\n"
+	text += "accounts {\n" + fmt.Sprintf(account, "app")
+	for i := range spare {
+		text += fmt.Sprintf(account, fmt.Sprint("spare", i))
+	}
+	return text + "}\n"
+}
+
+// hub is the server or cluster of the origins.
+type hub struct {
+	*process.Cluster
+	t        *testing.T
+	app      *account
+	leafURLs []string
+	taken    int // spare accounts
+}
+
+func startHub(t *testing.T) *hub {
+	h := &hub{t: t}
+	h.Cluster = process.Start(t, process.Options{Servers: *servers, Write: func(i int, s *process.Server, routes []string) string {
+		leaves, err := port.Address()
+		must(t, err)
+		h.leafURLs = append(h.leafURLs, fmt.Sprintf(`"nats-leaf://app:app@%s"`, leaves))
+		text := baseConfig("hub", s, spareAccounts) + fmt.Sprintf("leafnodes { listen: %q }\n", leaves)
+		if len(routes) > 1 {
+			text += fmt.Sprintf("cluster { name: hub, listen: %q, routes: [\"nats://%s\"] }\n", routes[i], strings.Join(routes, `", "nats://`))
+		}
+		return text
+	}})
+	awaitHealth(t, h.Cluster)
+	h.app = connect(t, h.Cluster, "app")
+	return h
+}
+
+func (h *hub) spareAccount() *account {
+	h.taken++
+	return connect(h.t, h.Cluster, fmt.Sprint("spare", h.taken-1))
+}
+
+func awaitHealth(t *testing.T, c *process.Cluster) {
+	for _, s := range c.Servers {
+		wait.For(t, s.Name+" to be healthy", s.Healthy)
+	}
+}
+
+// restart kills or stops servers of a cluster, calls meanwhile, and starts them again.
+func restart(t *testing.T, c *process.Cluster, servers []*process.Server, kill bool, meanwhile func()) {
+	for _, s := range servers {
+		if kill {
+			s.Kill()
+		} else {
+			must(t, s.Stop())
+		}
+	}
+	meanwhile()
+	for _, s := range servers {
+		must(t, s.Launch())
+	}
+	awaitHealth(t, c)
+}
+
+// edge is a leaf node of the hub, in another domain.
+type edge struct {
+	*process.Cluster
+	app     *account
+	offline bool
+}
+
+func startEdge(t *testing.T, h *hub) *edge {
+	e := new(edge)
+	e.Cluster = process.Start(t, process.Options{Servers: 1, Write: func(_ int, s *process.Server, _ []string) string {
+		if e.offline {
+			return baseConfig("edge", s, 0)
+		}
+		return baseConfig("edge", s, 0) + fmt.Sprintf("leafnodes { remotes: [{ account: app, urls: [%s] }] }\n", strings.Join(h.leafURLs, ", "))
+	}})
+	e.app = connect(t, e.Cluster, "app")
+	e.awaitHub(t)
+	return e
+}
+
+func (e *edge) awaitHub(t *testing.T) {
+	must(t, e.app.call(nats.NewMsg("$JS.hub.API.INFO"), nil))
+}
+
+// disconnect restarts the edge without its link. The hub keeps running, because it is the oracle.
+func (e *edge) disconnect(t *testing.T, kill bool) {
+	e.offline = true
+	restart(t, e.Cluster, e.Servers, kill, func() { must(t, e.Configure(0)) })
+}
