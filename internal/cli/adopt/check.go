@@ -32,6 +32,9 @@ func (s *Status) Notes() (notes []string) {
 	if why := s.Config.rollbackObstacle(); why != "" {
 		notes = append(notes, "writes after the switch cannot be rolled back, because "+why)
 	}
+	if note := s.Config.sizeNote(s.copyBytesMax()); note != "" && s.needsCopy() {
+		notes = append(notes, note)
+	}
 	if s.Config.has("placement") {
 		notes = append(notes, "placement is not migrated, because it refers to the old cluster or its servers' tags")
 	}

@@ -60,8 +60,13 @@ func (m *Move) catchUp(ctx context.Context, s *Status) (last uint64, err error) 
 // as recorded in s.
 func (m *Move) send(ctx context.Context, s *Status, p api.RestorePart, consumers []*backup.Consumer, read func(func(*storage.Message) error) error) error {
 	cfg, state := s.Config.forTarget(m.Replicas), s.old.State
+	size := s.copyBytesMax()
 	if p.Last {
+		size = s.New.Bytes
 		cfg = cfg.with(metaAdopted, m.Origin).with(metaSwitched, strconv.FormatUint(state.LastSeq, 10))
+	}
+	if cfg.evictsAt(size) {
+		cfg.set("max_bytes", size)
 	}
 	state.Deleted, state.Lost, state.Subjects = nil, nil, nil
 	var copying error

@@ -209,6 +209,11 @@ func (m *Migration) Switch(ctx context.Context, confirm func(streams int) error)
 	results, err := collect(ctx, m, moves, func(move *Move, ctx context.Context) (*Result, error) {
 		return move.switchOver(ctx, prepared[slices.Index(moves, move)])
 	})
+	for _, r := range results {
+		if r.Warning != "" {
+			m.Log("warning: %s: %s", r.Name, r.Warning)
+		}
+	}
 	if err != nil {
 		hints := []string{"do not move the clients yet; retry: " + m.Command("switch", m.retryArgs()...)}
 		if m.offline == nil {

@@ -22,16 +22,7 @@ func sideWith(t *testing.T, window time.Duration) *Side {
 	}
 	s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-	nc, err := nats.Connect("", nats.InProcessServer(s), nats.Timeout(time.Minute))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(nc.Close)
-	core, err := jetstream.New(nc, jetstream.WithDefaultTimeout(20*time.Second))
-	if err != nil {
-		t.Fatal(err)
-	}
-	side, cfg := &Side{Conn: &cli.Conn{Conn: nc}, API: natskv.APIOf(core), Timeout: 20 * time.Second}, config{}
+	side, cfg := connectSide(t, "", nats.InProcessServer(s)), config{}
 	cfg.set("name", "S")
 	cfg.set("storage", "memory")
 	cfg = cfg.forReplay(0)
@@ -40,6 +31,20 @@ func sideWith(t *testing.T, window time.Duration) *Side {
 		t.Fatal(err)
 	}
 	return side
+}
+
+func connectSide(t *testing.T, url string, options ...nats.Option) *Side {
+	t.Helper()
+	nc, err := nats.Connect(url, append(options, nats.Timeout(time.Minute))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(nc.Close)
+	core, err := jetstream.New(nc, jetstream.WithDefaultTimeout(20*time.Second))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &Side{Conn: &cli.Conn{Conn: nc}, API: natskv.APIOf(core), Timeout: 20 * time.Second}
 }
 
 // nats-server expires ids on a timer, which runs late on a busy host. A longer window simulates that.

@@ -17,6 +17,7 @@ type Result struct {
 	Compared  uint64        // messages found equal on both sides
 	Consumers int           // durable consumers that were migrated
 	Paused    time.Duration // how long neither side accepted writes
+	Warning   string        // set if the stream exceeds its size limit in cleat
 }
 
 // prepare updates and compares the copy while clients still write to the old side, which shortens the downtime of the
@@ -79,7 +80,7 @@ func (m *Move) fenceAndSwitch(ctx context.Context, compared, through uint64) (*R
 		if len(lost) > 0 && tries == restartsMax {
 			return nil, fmt.Errorf("the copy of stream %s lacks %d messages of the original, starting at sequence %d", m.Name, len(lost), lost[0])
 		}
-		if len(lost) > 0 { // After a crash, nats-server may bring back deleted messages.
+		if len(lost) > 0 { // The copy has outgrown its first limits, or a crash of nats-server brought back deleted messages.
 			if err := m.To.request(ctx, "STREAM.DELETE."+m.Name, nil, nil); err != nil {
 				return nil, fmt.Errorf("restart the copy: %w", err)
 			}
@@ -128,6 +129,7 @@ func (m *Move) activate(ctx context.Context, r *Result, begun time.Time) error {
 		return err
 	}
 	r.Messages, r.Last, r.Consumers, r.Paused = s.Old.Msgs, s.Old.LastSeq, len(consumers), time.Since(begun)
+	r.Warning = s.Config.sizeNote(s.New.Bytes)
 	return nil
 }
 
