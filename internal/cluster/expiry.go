@@ -124,22 +124,28 @@ func (e *expiry) leaderChanged() {
 	}
 }
 
-// overdue reports whether the local replica holds a message that is past its TTL. Nothing expires while the stream is
-// being restored from a backup, because an expiry marker would take the sequence number of a message that has yet to be
-// restored.
+// mayExpire is false while the stream is being restored from a backup, because an expiry marker would take the sequence
+// number of a message that has yet to be restored. A migration lasts until the replica m has applied its end, because m
+// has the max age of the first part until then, which the origin may have raised since.
+func (s *Stream) mayExpire(m *stream.Stream) bool {
+	applied := m.Config()
+	return !s.Config().Restoring() && (applied == nil || !applied.RestoringParts())
+}
+
+// overdue reports whether the local replica holds a message that is past its TTL.
 func (s *Stream) overdue() bool {
 	m := s.Machine()
 	if m == nil {
 		return false
 	}
 	at, ok := m.NextDeadline()
-	return ok && at <= s.LogTime() && !s.Config().Restoring()
+	return ok && at <= s.LogTime() && s.mayExpire(m)
 }
 
 // Expired reports whether a message of the local replica is past its TTL.
 func (s *Stream) Expired(m *stream.Stream, msg *storage.Message) bool {
 	at := m.ExpiresAt(msg)
-	return at != 0 && at <= s.LogTime() && !s.Config().Restoring()
+	return at != 0 && at <= s.LogTime() && s.mayExpire(m)
 }
 
 // ExpireKey removes the newest message that matches a filter if it has expired, and calls done once the local replica

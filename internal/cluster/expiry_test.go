@@ -51,6 +51,34 @@ func TestExpiryForAReadOutlivesTheLeader(t *testing.T) {
 	}
 }
 
+// The bucket's TTL was removed during a migration. The meta group has ended the migration, but the replica has yet to apply that.
+func TestExpiryAwaitsTheConfigurationThatEndsAMigration(t *testing.T) {
+	runInBubble(t, "read", func(t *testing.T) {
+		const key = "$KV.b.k"
+		c := prepareTrio(t, 3)
+		c.startAll()
+		c.formatRecorded()
+		final := bucket("b", 3, api.FileStorage)
+		first := final.ForParts()
+		first.MaxAge = time.Second
+		create(t, c.servers[0], first)
+		c.settled("KV_b", 3)
+		s := waitStream(t, c.servers[c.leaderOf("KV_b")], "KV_b")
+		_, err := s.commit(stream.AppendRestored(nil, &stream.Restored{Seq: 1, Time: s.LogTime(), Subject: key}))
+		succeed(t, err)
+		time.Sleep(2 * first.MaxAge)
+
+		ended := *s.Assignment() // It keeps its revision, so the leader does not propose it.
+		ended.Config = *final
+		s.assign.Store(&ended)
+		_, err = call(t, func(done func(any, error)) { s.ReadNewest(key, func(err error) { done(nil, err) }) })
+		succeed(t, err)
+		if _, found, err := s.Machine().Last(key); !found || err != nil {
+			t.Errorf("the key has expired by a TTL that the bucket no longer has: %v", err)
+		}
+	})
+}
+
 // silence holds back all traffic of a server without closing its connections, as a paused process does.
 func (c *trio) silence(server int) {
 	host := func(i int) string { return c.routes[i][:len(c.routes[i])-len(":6222")] }
