@@ -4,6 +4,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -241,6 +242,28 @@ func TestMarkersOfARestoreEvictNothing(t *testing.T) {
 	r.ok(r.restore(RestoreOptions{To: r.timeOf(ack.Sequence), As: "C"}))
 	if state := r.info("C").State; state.FirstSeq != 1 || !strings.Contains(r.notes, "stays raised") {
 		t.Errorf("%+v, notes %q", state, r.notes)
+	}
+}
+
+// A key's marker follows its deadline, by a whole outage if the servers are down. Sources need it to delete the key.
+func TestRestoreWritesOverdueMarkers(t *testing.T) {
+	t.Parallel()
+	for _, history := range []uint8{1, 5} {
+		r := newRigOn(t, t.TempDir())
+		b := must(r.js.CreateKeyValue(r.ctx, jetstream.KeyValueConfig{Bucket: "B", History: history, LimitMarkerTTL: time.Second,
+			Metadata: map[string]string{api.MetadataRetain: "1h"}}))
+		_, step := r.follow()
+		must(b.PutString(r.ctx, "k", "replaced"))
+		ack := must(r.js.Publish(r.ctx, "$KV.B.k", []byte("last"), jetstream.WithMsgTTL(time.Second)))
+		wait.True(t, "the key and its marker to expire", func() bool { return r.info("B").State.Msgs == 0 })
+		step()
+		for name, to := range map[string]time.Time{"overdue": r.timeOf(ack.Sequence).Add(time.Second), "written": {}} {
+			r.ok(r.restore(RestoreOptions{To: to, As: name}))
+			_, err := must(r.js.KeyValue(r.ctx, name)).Get(r.ctx, "k")
+			if last := r.info(name).State.LastSeq; !errors.Is(err, jetstream.ErrKeyNotFound) || last != ack.Sequence+1 {
+				t.Errorf("history %d, marker %s: revision %d and %v, want one marker after revision %d", history, name, last, err, ack.Sequence)
+			}
+		}
 	}
 }
 

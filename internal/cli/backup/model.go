@@ -32,6 +32,10 @@ type model struct {
 	expired  expiryLog
 	count    uint64
 	bytes    uint64
+
+	// unmarked holds, by subject, the expired revisions whose markers have yet to follow. It is nil unless the model is for
+	// a restore.
+	unmarked map[uint64]entry
 }
 
 type entry struct {
@@ -48,6 +52,7 @@ const (
 	endsKey      = 1 << iota // see stream.EndsKey
 	leavesMarker             // see stream.LeavesMarker
 	awaitsMarker             // its successor has expired with leavesMarker
+	owesMarker               // it joins model.unmarked if it expires as its key's newest revision
 
 	flagBits = iota
 )
@@ -73,6 +78,12 @@ func (m *model) load(msg *storage.Message) {
 			e.tag |= endsKey
 		case stream.LeavesMarker:
 			e.tag |= leavesMarker
+		}
+	}
+	if m.unmarked != nil {
+		delete(m.unmarked, e.subject)
+		if e.due != 0 && m.rules.Ending(msg, 0, nil) == stream.LeavesMarker {
+			e.tag |= owesMarker
 		}
 	}
 	m.link(e)
@@ -153,6 +164,9 @@ func (m *model) expire(now int64) {
 	for len(m.expiring.indexes) > 0 && m.entries[m.expiring.indexes[0]].due <= now {
 		i := heap.Pop(&m.expiring).(int32)
 		e, before := &m.entries[i], m.count
+		if e.size != 0 && e.next <= i && e.tag&owesMarker != 0 {
+			m.unmarked[e.subject] = *e
+		}
 		switch hidesOlder := e.next < i; { // Only the newest of several links back.
 		case e.size == 0:
 			continue

@@ -83,6 +83,9 @@ func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, e
 	st.sources.positions = sourcePositions{}
 	if needModel || seg.Full == nil || len(files) > 1 {
 		st.model = newModel(&seg.Config)
+		if !needModel && seg.Config.SubjectDeleteMarkerTTL > 0 {
+			st.model.unmarked = map[uint64]entry{}
+		}
 	}
 	latest := cmp.Or(seg.consumersAt(p.cutoff), seg.Full)
 	safe := latest
@@ -194,6 +197,14 @@ func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message)
 func (st *state) revisions(at time.Time) (seqs []uint64, erased uint64) {
 	st.model.settle(at.UnixNano())
 	erased = st.model.dropBlanks(st.blanks)
-	st.messages, st.bytes = st.model.count, st.model.bytes
-	return st.model.revisions(), erased + st.unknown
+	seqs, st.bytes = st.model.revisions(), st.model.bytes
+	// The restored stream expires these immediately, and writes their markers. Without those, a source would keep the keys.
+	for _, e := range st.model.unmarked {
+		if !st.blanks[e.seq] {
+			seqs, st.bytes = append(seqs, e.seq), st.bytes+uint64(e.size)
+		}
+	}
+	slices.Sort(seqs)
+	st.messages = uint64(len(seqs))
+	return seqs, erased + st.unknown
 }
