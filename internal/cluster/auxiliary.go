@@ -68,7 +68,7 @@ func (s *Stream) countAuxiliary() (bytes int64) {
 // ids only when it applies a command, so an account whose writes are all refused would otherwise stay full forever.
 func (s *Stream) reclaimAuxiliary(tight bool) {
 	m := s.Machine()
-	if m == nil || !s.leads() || !s.mayExpire(m) || s.c.Ctx.Err() != nil {
+	if m == nil || !s.leads() || s.Config().Restoring() || s.c.Ctx.Err() != nil {
 		return
 	}
 	aux := &s.admission.aux

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // A message expires only through a log entry, so all replicas agree and an expired key never reappears. The leader
@@ -124,28 +125,22 @@ func (e *expiry) leaderChanged() {
 	}
 }
 
-// mayExpire is false while the stream is being restored from a backup, because an expiry marker would take the sequence
-// number of a message that has yet to be restored. A migration lasts until the replica m has applied its end, because m
-// has the max age of the first part until then, which the origin may have raised since.
-func (s *Stream) mayExpire(m *stream.Stream) bool {
-	applied := m.Config()
-	return !s.Config().Restoring() && (applied == nil || !applied.RestoringParts())
-}
-
-// overdue reports whether the local replica holds a message that is past its TTL.
+// overdue reports whether the local replica holds a message that is past its TTL. Nothing expires while the stream is
+// being restored from a backup, because an expiry marker would take the sequence number of a message that has yet to be
+// restored.
 func (s *Stream) overdue() bool {
 	m := s.Machine()
 	if m == nil {
 		return false
 	}
 	at, ok := m.NextDeadline()
-	return ok && at <= s.LogTime() && s.mayExpire(m)
+	return ok && at <= s.LogTime() && !s.Config().Restoring()
 }
 
 // Expired reports whether a message of the local replica is past its TTL.
 func (s *Stream) Expired(m *stream.Stream, msg *storage.Message) bool {
 	at := m.ExpiresAt(msg)
-	return at != 0 && at <= s.LogTime() && s.mayExpire(m)
+	return at != 0 && at <= s.LogTime() && !s.Config().Restoring()
 }
 
 // ExpireKey removes the newest message that matches a filter if it has expired, and calls done once the local replica
@@ -327,9 +322,30 @@ func (s *Stream) drain(remove func() error, done func(error)) {
 	})
 }
 
+// restoreEndWait bounds awaitRestoreEnd, which normally takes one commit.
+const restoreEndWait = 5 * time.Second
+
+// awaitRestoreEnd waits until the local replica has applied the configuration with which the meta group has ended a
+// restore. An expiry before that would not end a key's older revisions. In a migration, it would also apply the max age
+// of the first part, which the origin may have raised since.
+func (s *Stream) awaitRestoreEnd() error {
+	for began := time.Now(); ; {
+		m := s.Machine()
+		if m == nil || m.Config() == nil || !m.Config().Restoring() || s.Config().Restoring() {
+			return nil
+		}
+		if time.Since(began) > restoreEndWait || !loop.Sleep(s.c.Ctx, 5*time.Millisecond) {
+			return ErrUnavailable
+		}
+	}
+}
+
 // commitExpiry commits an expiry command the given number of times, all in flight together. It publishes their markers,
 // and returns the sum of their Result.Purged and the first error.
 func (s *Stream) commitExpiry(command []byte, times int) (purged uint64, err error) {
+	if err := s.awaitRestoreEnd(); err != nil {
+		return 0, err
+	}
 	var waits []func() (*stream.Result, error)
 	for range times {
 		waits = append(waits, s.submit(command))

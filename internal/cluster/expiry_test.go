@@ -51,32 +51,54 @@ func TestExpiryForAReadOutlivesTheLeader(t *testing.T) {
 	}
 }
 
-// The bucket's TTL was removed during a migration. The meta group has ended the migration, but the replica has yet to apply that.
-func TestExpiryAwaitsTheConfigurationThatEndsAMigration(t *testing.T) {
-	runInBubble(t, "read", func(t *testing.T) {
-		const key = "$KV.b.k"
-		c := prepareTrio(t, 3)
-		c.startAll()
-		c.formatRecorded()
-		final := bucket("b", 3, api.FileStorage)
-		first := final.ForParts()
-		first.MaxAge = time.Second
-		create(t, c.servers[0], first)
-		c.settled("KV_b", 3)
-		s := waitStream(t, c.servers[c.leaderOf("KV_b")], "KV_b")
-		_, err := s.commit(stream.AppendRestored(nil, &stream.Restored{Seq: 1, Time: s.LogTime(), Subject: key}))
-		succeed(t, err)
-		time.Sleep(2 * first.MaxAge)
+// A read arrives after the meta group has ended a restore, and before the replica has applied that.
+func TestExpiryAwaitsTheEndOfARestore(t *testing.T) {
+	const key = "$KV.b.k"
+	final := bucket("b", 3, api.FileStorage)
+	final.MaxMsgsPerSubject, final.AllowMsgTTL = 5, true
+	migrating := final.ForParts()
+	migrating.MaxAge = time.Second
+	for name, restore := range map[string]struct {
+		first *api.StreamConfig
+		ttl   string // of the key's second revision
+		live  bool
+	}{
+		"an expired key stays ended":     {final.ForRestore(), "1s", false},
+		"a removed max age ends nothing": {migrating, "1h", true},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := prepareTrio(t, 3)
+			c.startAll()
+			c.formatRecorded()
+			create(t, c.servers[0], restore.first)
+			c.settled("KV_b", 3)
+			s := waitStream(t, c.servers[c.leaderOf("KV_b")], "KV_b")
+			block := []byte("NATS/1.0\r\nNats-TTL: " + restore.ttl + "\r\n\r\n")
+			for _, command := range [][]byte{
+				stream.AppendRestored(nil, &stream.Restored{Seq: 1, Time: s.LogTime(), Subject: key}),
+				stream.AppendRestored(nil, &stream.Restored{Prev: 1, Seq: 2, Time: s.LogTime(), Subject: key, Header: block}),
+				stream.EncodeKeyEnd(1),
+			} {
+				_, err := s.commit(command)
+				succeed(t, err)
+			}
+			time.Sleep(2 * time.Second)
 
-		ended := *s.Assignment() // It keeps its revision, so the leader does not propose it.
-		ended.Config = *final
-		s.assign.Store(&ended)
-		_, err = call(t, func(done func(any, error)) { s.ReadNewest(key, func(err error) { done(nil, err) }) })
-		succeed(t, err)
-		if _, found, err := s.Machine().Last(key); !found || err != nil {
-			t.Errorf("the key has expired by a TTL that the bucket no longer has: %v", err)
-		}
-	})
+			ended := *s.Assignment() // It keeps its revision, so the leader does not propose it.
+			ended.Config = *final
+			s.assign.Store(&ended)
+			read := make(chan error, 1)
+			s.ReadNewest(key, func(err error) { read <- err })
+			time.Sleep(100 * time.Millisecond)
+			_, err := s.commit(stream.EncodeConfigure(&stream.Configure{Config: *final, Revision: ended.Revision + 1,
+				Created: ended.Created, Incarnation: ended.Incarnation()}))
+			succeed(t, err)
+			succeed(t, <-read)
+			if m, live, err := s.Machine().Last(key); live != restore.live || err != nil {
+				t.Errorf("the key is at revision %d: %v", m.Seq, err)
+			}
+		})
+	}
 }
 
 // silence holds back all traffic of a server without closing its connections, as a paused process does.
