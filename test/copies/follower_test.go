@@ -3,6 +3,10 @@ package copies
 import (
 	"fmt"
 	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cleatkv/cleat/test/wait"
 )
 
 // follower is a mirror or source that has its origin's limits.
@@ -124,4 +128,23 @@ func (o *origin) promote(f *follower) {
 		return
 	}
 	f.promoted = true
+}
+
+func TestFullSourceRecoversWhenTheRefusedValueIsGone(t *testing.T) {
+	t.Parallel()
+	app, value := startHub(t).app, strings.Repeat("v", 600)
+	for _, command := range []string{"add b", "add source --source b --max-bucket-size 1000", "put b fits " + value, "put b refused " + value} {
+		_, err := app.cleat(strings.Fields("kv " + command)...)
+		must(t, err)
+	}
+	reports := func(full bool) func() error {
+		return wait.Holds(func() bool {
+			i, err := bucket{app, "source"}.info()
+			return err == nil && reportsNoRoom(i, false) == full
+		})
+	}
+	wait.For(t, "the source to be full", reports(true))
+	must(t, app.call(apiRequest("STREAM.PURGE.KV_b", object{"filter": "$KV.b.refused"}), nil))
+	// After a minute the source records its position, which would end the report too.
+	wait.Within(t, wait.Timeout/2, "the source to recover", reports(false))
 }

@@ -39,6 +39,16 @@ func (c *copier) isFull() bool {
 	return c.mu.refused != nil && errors.Is(c.mu.refused, api.ErrStoreFailed)
 }
 
+// forgetRefusal ends the report of a full destination if an empty page shows that nothing is left to copy. The origin has
+// then removed the refused message, so no successful proposal may follow.
+func (c *copier) forgetRefusal(empty *page) {
+	if empty.current && len(c.units.held) == 0 && c.isFull() && c.quiet() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.mu.refused = nil
+	}
+}
+
 // planCatchUp makes a plan if the destination is full and its origin fits. Otherwise the refusal remains the copy's error.
 func (c *copier) planCatchUp(target *stream.Stream) {
 	u := &c.catchUp

@@ -294,6 +294,7 @@ func (c *copier) copyPages(target *stream.Stream, from originReader) (next, *api
 		c.takePage(c.withoutSuperseded(target, pg))
 		if len(pg.msgs) == 0 {
 			c.settle(from) // Held messages have no proposal whose outcome would start another turn.
+			c.forgetRefusal(&pg)
 			return next{after: from.idle()}, nil
 		}
 	}
