@@ -74,9 +74,10 @@ func TestCopies(t *testing.T) {
 		outage := r.outagePeriod()
 		r.create(volatile) // The outage would have emptied them.
 		edited := r.backupPeriod()
-		r.restoreTo("restore to a moment", steady)
-		r.restoreTo("restore to an outage", outage)
-		r.promotionPeriod()
+		atSteady, atOutage := r.restoreTo(steady), r.restoreTo(outage)
+		r.promotionPeriod() // The restores settle meanwhile.
+		r.compareRestore("restore to a moment", atSteady, steady)
+		r.compareRestore("restore to an outage", atOutage, outage)
 		each(r.origins, func(o *origin) error { return o.rollBack(oneOf(o.random, steady, outage, edited)) })
 		r.restorePromoted()
 	})
@@ -182,9 +183,10 @@ func (r *round) backupPeriod() *moment {
 	r.awaitBackup()
 	latest := r.restore(continuous) // This one may precede some deadlines; the others follow them.
 	m := r.record(at)
-	r.compareRestore("restore to the end", latest, m)
-	r.compareRestore("single backup", r.restore(single), m)
+	once := r.restore(single)
 	r.restoreEach(m)
+	r.compareRestore("restore to the end", latest, m)
+	r.compareRestore("single backup", once, m)
 	return m
 }
 

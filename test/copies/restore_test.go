@@ -104,7 +104,7 @@ func (o *origin) succeeded(kind string, err error) bool {
 	return err == nil
 }
 
-func (r *round) restoreTo(kind string, m *moment) {
+func (r *round) restoreTo(m *moment) restored {
 	var names []string
 	for o := range m.origins {
 		names = append(names, o.name)
@@ -114,7 +114,7 @@ func (r *round) restoreTo(kind string, m *moment) {
 			names = append(names, f.name)
 		}
 	}
-	r.compareRestore(kind, r.restoreBuckets(names, continuous, "--to-time", m.time.Format(time.RFC3339Nano)), m)
+	return r.restoreBuckets(names, continuous, "--to-time", m.time.Format(time.RFC3339Nano))
 }
 
 func (r *round) compareRestore(kind string, result restored, m *moment) {
@@ -170,16 +170,17 @@ func (r *round) restoreEach(m *moment) {
 	into := r.hub.spareAccount()
 	each(r.origins, func(o *origin) error {
 		want := m.origins[o]
-		restores := func(kind, name string, args ...string) (ok bool) {
-			_, err := into.cleat(args...)
+		matches := func(kind, name string, err error) (ok bool) {
 			if o.succeeded(kind, err) {
 				_, ok = o.compare(kind, bucket{into, name}, want, want.identical)
 			}
 			return ok
 		}
 		renamed := o.name + "-under-a-longer-name"
-		restores("restore under another name", renamed, "backup", "restore", oneOf(o.random, single, continuous), "--bucket", o.name, "--as", renamed)
-		if f := o.archived; restores("kv restore", o.name, "kv", "restore", o.name) && m.copies[f] != nil {
+		_, errRenamed := into.cleat("backup", "restore", oneOf(o.random, single, continuous), "--bucket", o.name, "--as", renamed)
+		_, errArchive := into.cleat("kv", "restore", o.name)
+		matches("restore under another name", renamed, errRenamed)
+		if f := o.archived; matches("kv restore", o.name, errArchive) && m.copies[f] != nil {
 			_, err := into.cleat("kv", "restore", f.name)
 			if o.succeeded("kv restore of a "+f.kind, err) {
 				o.logf("compare the kv restore of %s", f.name)
