@@ -352,7 +352,7 @@ func removesSetting(old, edited *jetstream.StreamConfig) bool {
 			return true
 		}
 	}
-	return old.SubjectDeleteMarkerTTL != 0 && edited.SubjectDeleteMarkerTTL == 0
+	return old.SubjectDeleteMarkerTTL != 0 && edited.SubjectDeleteMarkerTTL == 0 || old.AllowMsgTTL && !edited.AllowMsgTTL
 }
 
 // duplicateWindow is the duplicate window that clients give a bucket with this TTL.
