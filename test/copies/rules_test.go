@@ -191,6 +191,10 @@ func (o *oracle) rolledBack(before *oracle, began time.Time, out string) rule {
 		if len(want.history) == 0 && o.mayHaveEvicted() {
 			return nil
 		}
+		// Only "the bucket's current" TTL counts. The oracle has settled, so it lacks values that an earlier one was about to end.
+		if want.value == "" && isShort(o.TTL) && !isShort(before.TTL) && !o.deleted[name] {
+			return nil
+		}
 		// "It restores values, not their headers", so a key that has its earlier value is not written.
 		if err := sameValue(want, got); err != nil || want.value == "" || want.value == was.value {
 			return err
