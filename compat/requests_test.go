@@ -203,8 +203,8 @@ func (a *asker) request(t *testing.T, header, subject, body string) string {
 var unlike = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|\b\d{15,}\b|"(bytes|active|pause_remaining|num_waiting|lag)":-?\d+,?("seq":\d+,?)?|"push_bound":true,|"(cluster|error)":\{[^{}]*\},?` +
 	`|,?"pinned_ts":"[^"]*"|"_nats.ver":"[^"]*",?|(Nats-Stream-Identity|Nats-Time-Stamp):\[[^]]*\]|"duplicate": ?`)
 
-// historyFields matches the fields that cleat adds to identify a stream's history.
-var historyFields = regexp.MustCompile(`,"cleat_(history|position|origin)":\{(\{[^{}]*\}|[^{}])*\}`)
+// historyFields matches the fields that cleat adds for backups and copies: a stream's history, and the rules by which it ends keys.
+var historyFields = regexp.MustCompile(`,"cleat_(history|position|origin|applied|rules)":\{(\{[^{}]*\}|[^{}])*\}|,"cleat_key_end_from":\d+`)
 
 var state = regexp.MustCompile(`"state":\{[^{}]*\},?`)
 
