@@ -69,7 +69,7 @@ func (w *allowance) usage(st storage.State) Usage {
 	if w == nil {
 		return Usage{Values: int64(st.Bytes)}
 	}
-	return Usage{int64(st.Bytes) - w.Exempt, w.Markers}
+	return Usage{max(int64(st.Bytes)-w.Exempt, 0), w.Markers} // An offline repair drops messages without updating the total.
 }
 
 // weigh returns the size of a message, which must not change while it is stored. w may be nil.

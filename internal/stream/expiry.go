@@ -150,11 +150,11 @@ func (a *apply) expire(limit uint64, r *Result) error {
 		if !ok {
 			break
 		}
-		reported := len(a.reported)
+		ended := a.olderEnded
 		if err := a.expireOne(seq, r); err != nil {
 			return err
 		}
-		r.Purged += uint64(max(0, len(a.reported)-reported-1)) // A key's older revisions count toward the bound too.
+		r.Purged += a.olderEnded - ended // A key's older revisions count toward the bound too.
 	}
 	if a.s.trimming != nil && r.Purged < limit {
 		if err := a.trimStep(a.s.trimming, limit-r.Purged); err != nil {

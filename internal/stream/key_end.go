@@ -127,6 +127,7 @@ func (a *apply) endKey(subj string, deadline int64) error {
 	a.keyEndedAt = deadline
 	defer func() { a.keyEndedAt = 0 }()
 	seqs := a.oldest(subj, 0, 1<<63)
+	a.olderEnded += uint64(max(len(seqs)-1, 0))
 	a.reportRemoved(seqs...)
 	return a.removeSeqs(subj, seqs)
 }

@@ -167,3 +167,16 @@ func TestCopiesKeepPermanentKeys(t *testing.T) {
 		c.wantHistory("aging")
 	}
 }
+
+// The size of a step decides replicated state, so it must not depend on what a replica reports to its consumers.
+func TestExpiryStepIgnoresEarlierReports(t *testing.T) {
+	w := newBucket(t, "memory", "b", withoutMarkers)
+	w.apply(EncodeLogTime(0), EncodeKeyEnd(0))
+	w.fill("$KV.b.%d", 4, 4)
+	w.write("$KV.b.%d", 4, 4, string(headerBlock(header.TTL, "1s")))
+	w.now += time.Minute
+	w.apply(AppendPublish(nil, "$KV.b.0", nil, nil), EncodeExpireSome(5))
+	if n := w.State().Msgs; n != 11 {
+		t.Errorf("%d messages remain, want the put and two whole keys", n)
+	}
+}

@@ -372,6 +372,7 @@ type apply struct {
 
 	allowance  *allowance // current within the change
 	keyEndedAt int64      // the deadline of the key that endKey is removing, or 0
+	olderEnded uint64     // counts the revisions that endKey has removed besides the newest ones
 
 	freeze bool // hold on to the state behind the change
 }
