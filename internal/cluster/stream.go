@@ -35,7 +35,7 @@ type Stream struct {
 	// maint is held during background work on the engine.
 	maint sync.Mutex
 
-	adopting    atomic.Bool // see adoptLeases
+	adopting    atomic.Bool // see continuePasses
 	configuring atomic.Bool // a change of configuration is on its way through the log
 	expiry      expiry
 	markers     markerWork
