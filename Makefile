@@ -106,7 +106,7 @@ bench: build ## Measure cleat beside nats-server and etcd, and rewrite the manua
 	cd bench && go run . $(ARGS)
 
 pgo: build ## Regenerate cmd/cleat/default.pgo, the CPU profile that optimizes every build of the server. Needs an idle machine.
-	cd bench && go run . -peers=false -rounds 1 -for 4s -only '^(recommended|concurrent|put|get|watch|secure|thousand|rocksdb)$$' -profile ../cmd/cleat/default.pgo
+	cd bench && go run . -peers=false -rounds 1 -for 4s -only '^(headline|settings-on|concurrent|put|get|watch|thousand|rocksdb)$$' -profile ../cmd/cleat/default.pgo
 
 release: ## Archives, packages, a container image, checksums: in dist/. VERSION=v1.2.3, by default that of the commit's tag.
 	cd release && go run . -version "$(VERSION)"

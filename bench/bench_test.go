@@ -151,7 +151,7 @@ func TestEveryRowIsMeasuredAndHasAPlace(t *testing.T) {
 	if err := measured("", roundsMin).publish(root, setup{"cleat 98.0", "here"}); err != nil {
 		t.Fatal(err)
 	}
-	for name, all := range map[string][]table{"docs/benchmarks.md": tables, "README.md": {headline}} {
+	for name, all := range map[string][]table{"docs/benchmarks.md": tables} {
 		for _, table := range all {
 			if !strings.HasPrefix(read(name).section(table.name), "| 5 rounds | cleat 98.0 |") {
 				t.Errorf("%s: the default run does not replace %s", name, table.name)
@@ -177,23 +177,23 @@ func TestPublishingSomeTablesKeepsTheOthersTrue(t *testing.T) {
 	if measured("", roundsMin-1).publish(root, setup{"cleat 99.0", "here"}) == nil {
 		t.Error("four rounds were published")
 	}
-	if measured("^concurrent$", roundsMin).publish(root, setup{"cleat 98.0", "there"}) == nil {
+	if measured("^thousand$", roundsMin).publish(root, setup{"cleat 98.0", "there"}) == nil {
 		t.Error("tables of one version are from two machines")
 	}
 	if read("docs/benchmarks.md").text != before.text {
 		t.Fatal("a refusal changed the page")
 	}
 	// The workload "put" fills only some rows of its tables.
-	if err := measured("^(concurrent|put)$", 7).publish(root, setup{"cleat 99.0", "there"}); err != nil {
+	if err := measured("^(thousand|put)$", 7).publish(root, setup{"cleat 99.0", "there"}); err != nil {
 		t.Fatal(err)
 	}
 	after := read("docs/benchmarks.md")
 	for _, table := range tables {
-		if changed := after.section(table.name) != before.section(table.name); changed != (table.name == "concurrent") {
+		if changed := after.section(table.name) != before.section(table.name); changed != (table.name == "thousand") {
 			t.Errorf("table %s changed: %v", table.name, changed)
 		}
 	}
-	if got := after.section("concurrent"); !strings.HasPrefix(got, "| 7 rounds | cleat 99.0 |") {
+	if got := after.section("thousand"); !strings.HasPrefix(got, "| 7 rounds | cleat 99.0 |") {
 		t.Errorf("the new table is %q", got)
 	}
 	if got := after.section("method"); got != "- cleat 99.0 was measured there.\n- cleat 98.0 was measured here.\n" {
@@ -206,5 +206,18 @@ func TestRecommendedSettingsAreThoseOfInit(t *testing.T) {
 	config := strings.ReplaceAll(string(text), "{{retain}}", "7d") // Only a directory from before 0.8 keeps 24h.
 	if err != nil || !strings.Contains(config, initBuckets) || !strings.Contains(config, "exclusive_grants: true") {
 		t.Errorf("cleat init no longer writes %s and exclusive_grants (%v)", initBuckets, err)
+	}
+}
+
+// Equal names for different workloads have made the README contradict the manual.
+func TestPublishedRowsHaveDistinctNames(t *testing.T) {
+	seen := map[string]bool{}
+	for _, table := range tables {
+		for _, row := range table.rows {
+			if seen[row.title] {
+				t.Errorf("two rows are named %q", row.title)
+			}
+			seen[row.title] = true
+		}
 	}
 }

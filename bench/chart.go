@@ -32,9 +32,9 @@ var themes = []theme{
 func rgb(v uint32) color.Color { return color.RGBA{uint8(v >> 16), uint8(v >> 8), uint8(v), 0xff} }
 
 const (
-	chartColumns            = 2
-	panelWidth, panelHeight = vg.Length(380), vg.Length(100)
-	labelRoom               = 1.22 // the axis is this much longer than the longest whisker, for the figure after it
+	chartColumns            = 1 // so that a phone shows the text at about its full size
+	panelWidth, panelHeight = vg.Length(310), vg.Length(96)
+	labelRoom               = 1.34 // the axis is this much longer than the longest whisker, for the figure after it
 )
 
 // writeCharts draws a table in each theme, to stem.svg and stem-dark.svg.

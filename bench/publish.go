@@ -21,29 +21,23 @@ type setup struct {
 	rest  string // the peers and the machine
 }
 
-// publish rewrites the tables of the manual that were measured completely. The others keep their figures, and their
-// titles still name the version and the rounds that those came from.
+// publish rewrites the tables of the manual that were measured completely, and the README's chart. The others keep their
+// figures, and their titles still name the version and the rounds that those came from.
 func (r *results) publish(root string, with setup) error {
 	manual, err := readPage(filepath.Join(root, "docs", "benchmarks.md"))
 	if err != nil {
 		return err
 	}
-	readme, err := readPage(filepath.Join(root, "README.md"))
-	if err != nil {
-		return err
-	}
 	var kept strings.Builder
 	rewritten := 0
-	for p, all := range map[*page][]table{manual: tables, readme: {headline}} {
-		for _, t := range all {
-			if !r.complete(t) {
-				log.Printf("%s: table %s is left alone, because it lacks rows with %d rounds", filepath.Base(p.path), t.name, roundsMin)
-				kept.WriteString(p.section(t.name))
-				continue
-			}
-			p.replace(t.name, r.markdown(t, r.published(), with.cleat, r.plainCell))
-			rewritten++
+	for _, t := range tables {
+		if !r.complete(t) {
+			log.Printf("table %s is left alone, because it lacks rows with %d rounds", t.name, roundsMin)
+			kept.WriteString(manual.section(t.name))
+			continue
 		}
+		manual.replace(t.name, r.markdown(t, r.published(), with.cleat, r.plainCell))
+		rewritten++
 	}
 	if rewritten == 0 {
 		return errors.New("no table can be published")
@@ -53,13 +47,13 @@ func (r *results) publish(root string, with setup) error {
 		return err
 	}
 	manual.replace("method", method)
-	if manual.err != nil || readme.err != nil {
-		return errors.Join(manual.err, readme.err)
+	if manual.err != nil {
+		return manual.err
 	}
 	if r.complete(headline) {
 		err = r.writeCharts(filepath.Join(root, "docs", "benchmarks"), headline)
 	}
-	return errors.Join(err, manual.write(), readme.write())
+	return errors.Join(err, manual.write())
 }
 
 // method returns one line for this setup, followed by the old lines of the versions that the kept tables show.
