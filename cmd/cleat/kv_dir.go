@@ -37,6 +37,9 @@ func (e *excludeFlag) Type() string   { return "PATTERN" }
 
 func (e *excludeFlag) Set(text string) error {
 	p, err := archive.ParsePattern(text)
+	if p.Malformed != nil {
+		note(fmt.Sprintf("warning: --exclude %q may exclude nothing: %v", text, p.Malformed))
+	}
 	*e = append(*e, p)
 	return err
 }

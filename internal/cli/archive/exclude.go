@@ -13,25 +13,37 @@ import (
 type Pattern struct {
 	elements []string // from the root; ** stands for any number of them
 	dirsOnly bool
+
+	// Malformed says why git would match nothing, if the pattern is accepted only because version 0.9 accepted it.
+	Malformed error
 }
 
 // ParsePattern reads a pattern. One without a slash, except at its end, matches at any depth.
 func ParsePattern(text string) (Pattern, error) {
-	line := trimLine(text)
-	if strings.Contains(line, "\n") {
-		return Pattern{}, errors.New("a pattern is one line: repeat the flag for each")
+	p, malformed := parsePattern(trimLine(text), translate)
+	if malformed == nil {
+		return p, nil
 	}
+	p, err := parsePattern(text, translateReleased)
+	if err != nil {
+		return Pattern{}, malformed
+	}
+	p.Malformed = malformed
+	return p, nil
+}
+
+func parsePattern(line string, toGlob func(element string) (string, error)) (Pattern, error) {
 	rest, dirsOnly := strings.CutSuffix(line, "/")
 	if !strings.Contains(rest, "/") {
 		rest = "**/" + rest
 	}
 	p := Pattern{dirsOnly: dirsOnly}
 	for element := range strings.SplitSeq(strings.TrimPrefix(strings.TrimPrefix(rest, "./"), "/"), "/") {
-		glob, err := translate(element)
+		glob, err := toGlob(element)
 		if err != nil {
 			return Pattern{}, err
 		}
-		if _, err := path.Match(glob, ""); err != nil || glob == "" || glob == "." || glob == ".." || strings.HasPrefix(text, "!") {
+		if _, err := path.Match(glob, ""); err != nil || glob == "" || glob == "." || glob == ".." || strings.HasPrefix(line, "!") {
 			return Pattern{}, errors.New("use a name or a path inside the directory, such as .env, '*.key' or tls/private")
 		}
 		p.elements = append(p.elements, glob)
@@ -51,6 +63,9 @@ func trimLine(text string) string {
 
 // translate rewrites one element of a pattern for path.Match, whose bracket expressions differ from git's.
 func translate(element string) (glob string, err error) {
+	if strings.Contains(element, "\n") {
+		return "", errors.New("a pattern is one line: repeat the flag for each")
+	}
 	if len(element) > 1 && strings.Trim(element, "*") == "" {
 		return "**", nil
 	}
@@ -62,6 +77,11 @@ func translate(element string) (glob string, err error) {
 		glob, element = glob+part, rest
 	}
 	return glob, err
+}
+
+// translateReleased is the translation of version 0.9.
+func translateReleased(element string) (string, error) {
+	return strings.ReplaceAll(element, "[!", "[^"), nil
 }
 
 // cutCharacter splits off the first character, with the backslash that may quote it.

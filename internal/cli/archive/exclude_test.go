@@ -57,7 +57,7 @@ func TestPatternsAgreeWithGit(t *testing.T) {
 
 	for i, text := range patterns {
 		p, err := ParsePattern(text)
-		if err != nil {
+		if err := cmp.Or(err, p.Malformed); err != nil {
 			if i < examples {
 				t.Errorf("%q: %v", text, err)
 			}
@@ -75,10 +75,10 @@ func TestPatternsAgreeWithGit(t *testing.T) {
 	}
 }
 
-func TestPatternsThatCannotMatchAreRefused(t *testing.T) {
-	for _, text := range []string{" ", "[[:digits:]]", "[[:digit:]", ".env\n*.key", `a\`} {
-		if _, err := ParsePattern(text); err == nil {
-			t.Errorf("%q is accepted", text)
+func TestMalformedPatternsKeepTheirReleasedMeaning(t *testing.T) {
+	for text, name := range map[string]string{" ": " ", "[[:digits:]]": "s]", "[[:digit:]": "d", ".env\n*.key": ".env\na.key"} {
+		if p, err := ParsePattern(text); err != nil || p.Malformed == nil || !p.matches(name, false) {
+			t.Errorf("%q must match %q, with a warning: %+v, %v", text, name, p, err)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func TestExclude(t *testing.T) {
 			t.Errorf("%s leaves %q: %v", text, got, cmp.Or(invalid, err))
 		}
 	}
-	for _, text := range []string{"", "/", ".", "[", "!a", "../a", "a//b"} {
+	for _, text := range []string{"", "/", ".", "[", "!a", "../a", "a//b", `a\`} {
 		if _, err := ParsePattern(text); err == nil {
 			t.Errorf("%q is accepted", text)
 		}
