@@ -1,5 +1,6 @@
 // The newest revision of the keys that hosts follow, with which their reports are compared.
 import { signal } from "@preact/signals";
+import { interruptions } from "./interruptions";
 import { type Report, reportsMax } from "./reports";
 import { mayPublish, mayReadAll } from "./session";
 import { keyCount, openBucket, validBucket, validKey, Watch } from "./store";
@@ -44,9 +45,9 @@ class Newest {
     this.watch?.stop();
   }
 
-  /** revision is null while the keys are unknown, and for another epoch, whose revisions are not comparable. */
+  /** revision is null while the keys are unknown or stale, and for another epoch, whose revisions are not comparable. */
   revision(epoch: string): number | null {
-    if (!this.loaded || (epoch && epoch !== this.watch?.epoch)) return null;
+    if (!this.watch || interruptions.value.has(this.watch) || !this.loaded || (epoch && epoch !== this.watch.epoch)) return null;
     this.highest ??= [...this.revisions.values()].reduce((a, b) => Math.max(a, b), 0);
     return this.highest;
   }

@@ -2,6 +2,7 @@
 // $KV.<bucket>.<key>, a revision the sequence.
 import { JetStreamApiError, type StreamConfig, type StoredMsg, type StreamInfo, type StreamUpdateConfig } from "@nats-io/jetstream";
 import { createInbox, headers, type Msg, type MsgHdrs, nanos, PermissionViolationError, RequestError, TimeoutError } from "@nats-io/nats-core";
+import { endInterruption, noteInterruption } from "./interruptions";
 import { mayPublish, mayPublishBelow, online, type Session, session } from "./session";
 
 export interface Bucket {
@@ -512,6 +513,7 @@ export class Watch {
     name = ci.name;
     if (this.o.what === "new") this.last = Math.max(this.last, ci.delivered.stream_seq);
     if (this.stopped) return this.end();
+    endInterruption(this);
     this.listen();
     this.resetIfDue();
     if (ci.num_pending === 0 && ci.delivered.consumer_seq === 0) this.complete();
@@ -519,6 +521,7 @@ export class Watch {
 
   stop(): void {
     this.stopped = true;
+    endInterruption(this);
     this.unfollow();
     this.end();
   }
@@ -542,7 +545,9 @@ export class Watch {
       this.last = 0;
       this.resetDue = true;
     }
-    this.open().catch(() => {
+    this.open().catch((error: unknown) => {
+      if (this.stopped) return;
+      noteInterruption(this, { bucket: this.b.name, error });
       this.silence = window.setTimeout(() => this.again(), 1_000);
     });
   }

@@ -729,6 +729,15 @@ step("a page whose own server is killed goes on when it is back", async () => {
   await see(cluster, /^Healthy\.$/);
 });
 
+step("a page without a quorum warns that it may be out of date", async () => {
+  const warning = ada.getByRole("alert").filter({ hasText: "Updates of shop have stopped" });
+  for (const server of [1, 2]) await control("kill", server);
+  await warning.waitFor();
+  for (const server of [1, 2]) await control("start", server);
+  await warning.waitFor({ state: "detached" });
+  await see(await as("ada", "#/cluster"), /^Healthy\.$/);
+});
+
 step("locks, leases and sessions are listed and can be ended, and an edit keeps the lease", async () => {
   await control("leases");
   const page = await as("ada", "#/bucket/services/primary");

@@ -187,6 +187,7 @@ test("a host is green only at the newest revision of its keys, and its output is
   const host = (name) => page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
   await host("web").locator(".good", { hasText: "applied" }).waitFor();
   for (const name of ["elsewhere", "recreated"]) await see("not compared", host(name));
+  await see("2 not compared", page.locator(".tally"));
   assert.equal(await page.locator(".hosts .good").count(), 1);
   assert.equal(await page.getByLabel("Output on failed").innerText(), `${markup}\n‹ESC›[31m  line 2‹U+202E›\n${"x".repeat(300)}`);
 
@@ -197,6 +198,13 @@ test("a host is green only at the newest revision of its keys, and its output is
   await fits("behind");
   await apply();
   await host("web").locator(".good", { hasText: "applied" }).waitFor();
+
+  await kv("add doomed");
+  await kv("put doomed port 1");
+  await kv("export doomed port --file orphan.json --report reports --host orphan");
+  await host("orphan").locator(".good", { hasText: "applied" }).waitFor();
+  await kv("del doomed --force");
+  await see("not compared", host("orphan"));
 
   await kv("edit reports --ttl 1s");
   await see("No reports");
@@ -263,6 +271,12 @@ test("Escape returns the focus", async () => {
   await button("Delete bucket…").click();
   await page.getByRole("dialog", { name: /^Delete/ }).waitFor();
   await escapeTo(button("Settings"));
+  for (const [name, text] of [["Timeline", "has no retention window"], ["Locks and leases", "Leases and sessions"]]) {
+    await button(name).click();
+    await see(text);
+    await page.evaluate(() => new Promise((done) => requestAnimationFrame(() => setTimeout(done)))); // Shortcuts start after a paint.
+    await escapeTo(button(name));
+  }
 });
 
 test("text has the contrast of WCAG AA on every background, in both themes", async () => {

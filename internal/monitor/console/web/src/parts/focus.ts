@@ -1,5 +1,6 @@
 // Keeps the keyboard focus on the page when the element that has it is removed.
 import { useLayoutEffect } from "preact/hooks";
+import { go } from "../route";
 
 /** trail has the controls that had the focus, the latest first. It omits fields, which would swallow the page's shortcuts. */
 let trail: HTMLElement[] = [];
@@ -22,3 +23,19 @@ function restore(): void {
 export function useReturnFocus(shown = true): void {
   useLayoutEffect(() => (shown ? () => queueMicrotask(restore) : undefined), [shown]);
 }
+
+type Subview = "timeline" | "leases";
+let closed: Subview | null = null;
+
+/** closeSubview returns to a bucket's keys. They load first, so opener passes the focus on when its button appears. */
+export function closeSubview(view: Subview, bucket: string): void {
+  closed = view;
+  go({ view: "bucket", bucket, key: null });
+}
+
+/** opener returns the ref of the button that opens a subview. */
+export const opener = (view: Subview) => (button: HTMLElement | null) => {
+  if (!button || closed !== view) return;
+  closed = null;
+  button.focus();
+};

@@ -23,10 +23,11 @@ export function Problem({ error }: { error: unknown }) {
   return error ? <p class="problem" role="alert">{message(error)}</p> : null;
 }
 
-export function Empty({ title, children }: { title: string; children?: ComponentChildren }) {
+/** Empty explains why there is no content. With page, its title is that of the whole page. */
+export function Empty({ title, page, children }: { title: string; page?: boolean; children?: ComponentChildren }) {
   return (
     <div class="empty">
-      <h2>{title}</h2>
+      {page ? <h1>{title}</h1> : <h2>{title}</h2>}
       {children}
     </div>
   );

@@ -8,7 +8,7 @@ import { session } from "../session";
 import { type Bucket, keyCount, mayWrite, openBucket } from "../store";
 import { glance } from "../text";
 import { Tree, type TreeRow } from "../tree";
-import { focusList, useReturnFocus } from "../parts/focus";
+import { focusList, opener, useReturnFocus } from "../parts/focus";
 import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
 import { Retained } from "../parts/retained";
@@ -28,7 +28,7 @@ export function BucketView({ name, selected }: { name: string; selected: string 
   const [changed, setChanged] = useState(0);
   const { value: bucket, error } = useLoad(() => openBucket(name), [name, changed, useTick(5_000)]);
   if (error && !bucket) {
-    return <main><Empty title={`Cannot open ${name}`}><Problem error={error} /><p><a href={href({ view: "buckets" })}>All buckets</a></p></Empty></main>;
+    return <main><Empty page title={`Cannot open ${name}`}><Problem error={error} /><p><a href={href({ view: "buckets" })}>All buckets</a></p></Empty></main>;
   }
   if (!bucket) return <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
   return <Opened key={bucket.info.created} bucket={bucket} selected={selected} onChanged={() => setChanged(changed + 1)} />;
@@ -91,7 +91,7 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
             {writable && <button type="button" class="main" onClick={write}>New key</button>}
             {writable && <button type="button" onClick={() => setOpen({ what: "import" })}>Import</button>}
             <button type="button" onClick={() => setOpen({ what: "export" })}>Export</button>
-            <button type="button" title="See earlier states, and undo changes" onClick={timeline}>Timeline</button>
+            <button type="button" ref={opener("timeline")} title="See earlier states, and undo changes" onClick={timeline}>Timeline</button>
             <button type="button" onClick={() => setOpen({ what: "settings" })}>Settings</button>
           </div>
         </div>
@@ -100,7 +100,7 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
           <span>{size(bucket.info.state.bytes)}</span>
           <span>history {c.max_msgs_per_subject}</span>
           <span title={leaderOf(bucket)}>{c.num_replicas > 1 ? `${c.num_replicas} replicas, leader` : "on"} {serverName(leaderOf(bucket))}</span>
-          {!bucket.mirror && <button type="button" class="plain small" onClick={() => go({ view: "leases", bucket: bucket.name })}>Locks and leases</button>}
+          {!bucket.mirror && <button type="button" ref={opener("leases")} class="plain small" onClick={() => go({ view: "leases", bucket: bucket.name })}>Locks and leases</button>}
           {!writable && session.value?.user !== undefined && <span class="mark same">{bucket.mirror ? "read-only mirror" : "read-only"}</span>}
           {late && <span class="bad">{late}</span>}
         </p>

@@ -6,7 +6,8 @@ import { href } from "../route";
 import { tell } from "../session";
 import { type Bucket, describeWriter, type Entry, mayWrite, openBucket, remove } from "../store";
 import { glance } from "../text";
-import { Ago, Dialog, Empty, Loading, Problem, useAction, useLoad } from "../parts/ui";
+import { Ago, Dialog, Empty, Loading, Problem, useAction, useKeys, useLoad } from "../parts/ui";
+import { closeSubview } from "../parts/focus";
 import { useTick } from "./buckets";
 
 const rowsMax = 200;
@@ -22,7 +23,8 @@ interface Ending {
 
 export function LeasesView({ name }: { name: string }) {
   const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
-  if (error) return <main><Empty title={`Cannot open ${name}`}><Problem error={error} /></Empty></main>;
+  useKeys({ Escape: () => closeSubview("leases", name) });
+  if (error) return <main><Empty page title={`Cannot open ${name}`}><Problem error={error} /></Empty></main>;
   return bucket ? <Holders bucket={bucket} /> : <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
 }
 
@@ -72,7 +74,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
         <input type="search" spellcheck={false} aria-label="Filter" placeholder="Key, ID or owner" onInput={(e) => setFilter(e.currentTarget.value.trim())} />
       </div>
       <div class="scroll">
-        <h3>Locks and leased keys</h3>
+        <h2>Locks and leased keys</h2>
         <Problem error={attached.error.value ?? locks.error} />
         {!version ? !attached.error.value && <p class="quiet">Reading the keys…</p> : lockKeys.length === 0 ? <p class="quiet">None.</p> : (
           <table aria-label="Locks">
@@ -95,7 +97,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
           </table>
         )}
         <Omitted total={lockKeys.length} />
-        <h3>Leases and sessions</h3>
+        <h2>Leases and sessions</h2>
         <Problem error={leases.error} />
         {matching?.length === 0 && <p class="quiet">None.</p>}
         {!!shown?.length && (

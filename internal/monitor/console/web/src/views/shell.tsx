@@ -2,7 +2,8 @@
 import { signal } from "@preact/signals";
 import { useState } from "preact/hooks";
 import { serverName } from "../format";
-import { entrance, notice, online, session, signIn, signOut } from "../session";
+import { interruptions } from "../interruptions";
+import { entrance, message, notice, online, session, signIn, signOut } from "../session";
 import { href, route, type Route } from "../route";
 import { Dialog, Problem, useArrows, useKeys } from "../parts/ui";
 import { SignIn } from "./signin";
@@ -24,6 +25,7 @@ export function Shell() {
   const [help, setHelp] = useState(false);
   const s = session.value;
   const view = route.value.view;
+  const [stale] = interruptions.value.values();
 
   useArrows();
   useKeys({
@@ -45,11 +47,12 @@ export function Shell() {
             <a key={t.title} href={href(t.to)} aria-current={t.views.includes(view) ? "page" : undefined}>{t.title}</a>
           ))}
         </nav>
-        <span class={online.value ? "state good" : "state bad"} role="status" title={s.nc.info?.server_name}>{online.value ? serverName(s.nc.info?.server_name ?? "") : "Reconnecting…"}</span>
+        <span class={online.value && !stale ? "state good" : "state bad"} role="status" title={s.nc.info?.server_name}>{online.value ? serverName(s.nc.info?.server_name ?? "") : "Reconnecting…"}</span>
         {s.user !== undefined && s.name && <span class="who" title={s.user ? `Account ${s.user.account_name ?? s.user.account}` : undefined}>{s.name}</span>}
         <button type="button" class="plain" title="Keyboard shortcuts (?)" aria-label="Keyboard shortcuts" onClick={() => setHelp(true)}>?</button>
         <button type="button" class="plain" onClick={() => void signOut()}>{s.name ? "Sign out" : "Sign in"}</button>
       </header>
+      {stale && <p class="problem" role="alert">Updates of {stale.bucket} have stopped, so this page may be out of date. Cause: {message(stale.error)}</p>}
       <View />
       {notice.value && <div class={notice.value.bad ? "notice bad" : "notice"} role="status" onClick={() => (notice.value = null)}>{notice.value.text}</div>}
       {help && (

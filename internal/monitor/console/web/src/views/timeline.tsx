@@ -6,7 +6,7 @@ import { go, href } from "../route";
 import { type Bucket, type Entry, mayWrite, openBucket } from "../store";
 import { type Change, Feed, stepOf } from "../timeline";
 import { glance } from "../text";
-import { useReturnFocus } from "../parts/focus";
+import { closeSubview, useReturnFocus } from "../parts/focus";
 import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
 import { Retained } from "../parts/retained";
@@ -17,13 +17,14 @@ import { BackupHint, Command, GapHint, isOutside, RollbackDialog } from "./rollb
 
 export function TimelineView({ name, at }: { name: string; at: string | null }) {
   const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
+  useKeys({ Escape: () => (at === null ? closeSubview("timeline", name) : go({ view: "timeline", bucket: name, at: null })) });
   const back = <p><a href={href({ view: "bucket", bucket: name, key: null })}>Back to {name}</a></p>;
-  if (error) return <main><Empty title={`Cannot open ${name}`}><Problem error={error} />{back}</Empty></main>;
+  if (error) return <main><Empty page title={`Cannot open ${name}`}><Problem error={error} />{back}</Empty></main>;
   if (!bucket) return <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
   if (!retentionOf(bucket)) {
     return (
       <main>
-        <Empty title={`${name} has no retention window`}>
+        <Empty page title={`${name} has no retention window`}>
           <p>A retention window keeps overwritten and deleted values, so that you can see and restore any moment inside it.</p>
           <p class="quiet">Start one in the bucket's settings, or with <code>cleat kv edit {name} --retain 24h</code></p>
           {back}
@@ -44,7 +45,6 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
     return () => feed.close();
   }, [feed]);
   const show = (moment: string | null) => go({ view: "timeline", bucket: bucket.name, at: moment });
-  useKeys({ Escape: () => (at === null ? go({ view: "bucket", bucket: bucket.name, key: null }) : show(null)) });
   useReturnFocus(at !== null);
 
   const submit = (e: SubmitEvent) => {
