@@ -52,7 +52,9 @@ func TestDevFaults(t *testing.T) {
 	expect(cli.ExitNotFound, "use one of n1, n2, n3", "dev", "kill", "n4", "--dir", dir)
 	expect(cli.ExitUsage, "needs one server", "kv", "ls", "--no-failover", "-s", strings.Join(urls, ","))
 
+	expect(cli.ExitOK, "is running", "dev", "restore", "n1", "--dir", dir)
 	fault("kill", "n1")
+	d.AwaitLog(t, "To start it again: "+d.exe+" dev restore n1 --dir ")
 	expect(cli.ExitGeneral, "it is not running", "dev", "pause", "n1", "--dir", dir)
 	n1 := byHand("n1")
 	eventually("already leader", on(0, "cluster step-down B --to n1"))

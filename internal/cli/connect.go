@@ -184,7 +184,8 @@ func connectError(err error, target string, asked bool) error {
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		e.Hints = []string{"trust the server's certificate authority: --tlsca FILE", "or connect to a host name that its certificate lists"}
 	case errors.As(err, &network) && network.Op == "read" && network.Timeout():
-		e.Hints = []string{"the server sent no greeting: check that this is its client port (4222 by default), not the HTTP monitoring port"}
+		e.Hints = []string{"the server sent no greeting: check that this is its client port (4222 by default), not the HTTP monitoring port",
+			"if it is, the server may be frozen or overloaded"}
 	case asked:
 		e.Hints = []string{"check that the server is running and that this is its address",
 			"or start a local server: cleat server"}

@@ -165,12 +165,9 @@ func (c *cluster) welcome() {
 		urls = append(urls, s.url())
 		fmt.Fprintf(c.Out, "  %s  %s  %s  pid %d  %s\n", s.name, s.url(), s.monitor(), s.pid(), s.log())
 	}
-	replicas, dir := 1, ""
+	replicas := 1
 	if len(c.servers) >= 3 {
 		replicas = 3
-	}
-	if c.Dir != DefaultDir {
-		dir = " --dir " + cli.Words(c.Dir)
 	}
 	if c.defaultTaken {
 		fmt.Fprintf(c.Out, "\nAnother server uses the default port %d, so clients must name this cluster explicitly.\n", ClientPort)
@@ -184,8 +181,17 @@ Clients can connect to any of them. Try this in another terminal:
   %[2]s cluster status --user %[4]s --password %[4]s
 
 Ctrl-C stops all of them and keeps their data.
-You can kill, pause, isolate and restore each server, as in: %[2]s dev pause n1%[5]s
-`, strings.Join(urls, ","), c.Self, replicas, operator, dir)
+You can kill, pause, isolate and restore each server, as in: %[5]s
+`, strings.Join(urls, ","), c.Self, replicas, operator, c.command(Pause, c.servers[0]))
+}
+
+// command returns the command line that applies an action to a server of this cluster.
+func (c *cluster) command(action Action, s *server) string {
+	line := fmt.Sprintf("%s dev %s %s", c.Self, action, s.name)
+	if c.Dir != DefaultDir {
+		line += " --dir " + cli.Words(c.Dir)
+	}
+	return line
 }
 
 // supervise serves requests and follows the servers, including those that the user restarts by hand. It fails when no
@@ -210,7 +216,11 @@ func (c *cluster) supervise(ctx context.Context) error {
 
 func (c *cluster) report(e exit) {
 	e.server.child = nil
-	fmt.Fprintf(c.Out, "\nServer %s has ended (%s). To start it again: %s server -c %s\n", e.server.name, e.cause(), c.Self, cli.Words(e.server.config()))
+	restart := c.Self + " server -c " + cli.Words(e.server.config())
+	if e.server.killed {
+		restart = c.command(Restore, e.server)
+	}
+	fmt.Fprintf(c.Out, "\nServer %s has ended (%s). To start it again: %s\n", e.server.name, e.cause(), restart)
 }
 
 func (e exit) cause() string {

@@ -61,16 +61,29 @@ func (c *cluster) apply(action Action, s *server) (string, error) {
 			return "", c.noPartitions
 		}
 		c.setIsolated(s, true)
+		if !s.awake() {
+			return "is cut off from the other servers", nil
+		}
 		return "is cut off from the other servers; clients still reach it", nil
 	case Restore:
+		state := "is restored"
+		if s.awake() && !s.isolated {
+			state = "is running"
+		}
 		c.setIsolated(s, false)
 		if s.pid() == 0 {
 			return "was started again", c.launch(s)
 		}
 		s.paused = 0
-		return "is restored", s.signal(resumeSignal)
+		return state, s.signal(resumeSignal) // The user may have stopped it by hand.
 	}
 	return "", fmt.Errorf("the running cluster does not know the action %q", action)
+}
+
+// awake reports whether the server has a process that Pause has not stopped.
+func (s *server) awake() bool {
+	pid := s.pid()
+	return pid != 0 && pid != s.paused
 }
 
 func (c *cluster) setIsolated(s *server, isolated bool) {
@@ -106,7 +119,7 @@ type expectation struct {
 }
 
 func (c *cluster) expectations() (all []expectation) {
-	awake := slices.DeleteFunc(slices.Clone(c.servers), func(s *server) bool { return s.pid() == 0 || s.pid() == s.paused })
+	awake := slices.DeleteFunc(slices.Clone(c.servers), func(s *server) bool { return !s.awake() })
 	connected := len(slices.DeleteFunc(slices.Clone(awake), func(s *server) bool { return s.isolated }))
 	check := "/healthz"
 	if len(c.servers)-connected > 1 { // A bucket may have lost its quorum, although the cluster has one.

@@ -74,7 +74,7 @@ func (t *Transport) handshakeFailed(tg *target, err error) {
 		known := tg.failure.Answered
 		t.mu.Unlock()
 		if !known {
-			t.dialFailed(tg, fmt.Errorf("no handshake (check that both servers use TLS, or neither): %s", causeOf(err)))
+			t.dialFailed(tg, fmt.Errorf("no handshake (the peer is frozen or cut off, or only one side uses TLS): %s", causeOf(err)))
 		}
 		return
 	}
