@@ -111,16 +111,15 @@ func TestResultsFileReplacesWholeSteps(t *testing.T) {
 	}
 }
 
-// copyManual copies the pages with figures to a temporary repository.
-func copyManual(t *testing.T) (root string, read func(name string) *page) {
+// copyManual copies the page with the figures to a temporary repository.
+func copyManual(t *testing.T) (root string, read func() *page) {
 	root = t.TempDir()
-	for _, name := range []string{"docs/benchmarks.md", "README.md"} {
-		text, err := os.ReadFile(filepath.Join("..", name))
-		if err := errors.Join(err, os.MkdirAll(filepath.Join(root, "docs"), 0o755), os.WriteFile(filepath.Join(root, name), text, 0o644)); err != nil {
-			t.Fatal(err)
-		}
+	const name = "docs/benchmarks.md"
+	text, err := os.ReadFile(filepath.Join("..", name))
+	if err := errors.Join(err, os.MkdirAll(filepath.Join(root, "docs"), 0o755), os.WriteFile(filepath.Join(root, name), text, 0o644)); err != nil {
+		t.Fatal(err)
 	}
-	return root, func(name string) *page {
+	return root, func() *page {
 		p, err := readPage(filepath.Join(root, name))
 		if err != nil {
 			t.Fatal(err)
@@ -151,19 +150,17 @@ func TestEveryRowIsMeasuredAndHasAPlace(t *testing.T) {
 	if err := measured("", roundsMin).publish(root, setup{"cleat 98.0", "here"}); err != nil {
 		t.Fatal(err)
 	}
-	for name, all := range map[string][]table{"docs/benchmarks.md": tables} {
-		for _, table := range all {
-			if !strings.HasPrefix(read(name).section(table.name), "| 5 rounds | cleat 98.0 |") {
-				t.Errorf("%s: the default run does not replace %s", name, table.name)
-			}
-			for _, row := range table.rows {
-				if row.peerStep != "" && len(measured("", 1).of(newRow("", row.peerStep, rate), &system{name: "cleat"})) == 0 {
-					t.Errorf("the default run does not measure the peers of %q", row.title)
-				}
+	for _, table := range tables {
+		if !strings.HasPrefix(read().section(table.name), "| 5 rounds | cleat 98.0 |") {
+			t.Errorf("the default run does not replace %s", table.name)
+		}
+		for _, row := range table.rows {
+			if row.peerStep != "" && len(measured("", 1).of(newRow("", row.peerStep, rate), &system{name: "cleat"})) == 0 {
+				t.Errorf("the default run does not measure the peers of %q", row.title)
 			}
 		}
 	}
-	if got := read("docs/benchmarks.md").section("method"); got != "- cleat 98.0 was measured here.\n" {
+	if got := read().section("method"); got != "- cleat 98.0 was measured here.\n" {
 		t.Errorf("the method is %q", got)
 	}
 }
@@ -173,21 +170,21 @@ func TestPublishingSomeTablesKeepsTheOthersTrue(t *testing.T) {
 	if err := measured("", roundsMin).publish(root, setup{"cleat 98.0", "here"}); err != nil {
 		t.Fatal(err)
 	}
-	before := read("docs/benchmarks.md")
+	before := read()
 	if measured("", roundsMin-1).publish(root, setup{"cleat 99.0", "here"}) == nil {
 		t.Error("four rounds were published")
 	}
 	if measured("^thousand$", roundsMin).publish(root, setup{"cleat 98.0", "there"}) == nil {
 		t.Error("tables of one version are from two machines")
 	}
-	if read("docs/benchmarks.md").text != before.text {
+	if read().text != before.text {
 		t.Fatal("a refusal changed the page")
 	}
 	// The workload "put" fills only some rows of its tables.
 	if err := measured("^(thousand|put)$", 7).publish(root, setup{"cleat 99.0", "there"}); err != nil {
 		t.Fatal(err)
 	}
-	after := read("docs/benchmarks.md")
+	after := read()
 	for _, table := range tables {
 		if changed := after.section(table.name) != before.section(table.name); changed != (table.name == "thousand") {
 			t.Errorf("table %s changed: %v", table.name, changed)

@@ -32,7 +32,6 @@ var themes = []theme{
 func rgb(v uint32) color.Color { return color.RGBA{uint8(v >> 16), uint8(v >> 8), uint8(v), 0xff} }
 
 const (
-	chartColumns            = 1 // so that a phone shows the text at about its full size
 	panelWidth, panelHeight = vg.Length(310), vg.Length(96)
 	labelRoom               = 1.34 // the axis is this much longer than the longest whisker, for the figure after it
 )
@@ -51,20 +50,20 @@ func (r *results) writeCharts(stem string, t table) error {
 	return nil
 }
 
-// chart draws a panel with its own scale for each row of a table.
+// chart draws a panel with its own scale for each row of a table, in one column, so that a phone can show the text.
 func (r *results) chart(t table, th theme) ([]byte, error) {
-	rows := (len(t.rows) + chartColumns - 1) / chartColumns
-	svg := vgsvg.New(chartColumns*panelWidth, vg.Length(rows)*panelHeight)
+	rows := len(t.rows)
+	svg := vgsvg.New(panelWidth, vg.Length(rows)*panelHeight)
 	canvas := draw.New(svg)
 	canvas.SetColor(th.paper)
 	canvas.Fill(canvas.Rectangle.Path())
-	tiles := draw.Tiles{Rows: rows, Cols: chartColumns, PadX: 16, PadY: 14, PadLeft: 10, PadRight: 10, PadTop: 10, PadBottom: 6}
+	tiles := draw.Tiles{Rows: rows, Cols: 1, PadY: 14, PadLeft: 10, PadRight: 10, PadTop: 10, PadBottom: 6}
 	for i, row := range t.rows {
 		p, err := r.panel(row, th)
 		if err != nil {
 			return nil, err
 		}
-		p.Draw(tiles.At(canvas, i%chartColumns, i/chartColumns))
+		p.Draw(tiles.At(canvas, 0, i))
 	}
 	var out bytes.Buffer
 	_, err := svg.WriteTo(&out)

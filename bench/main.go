@@ -39,8 +39,8 @@ func main() {
 	flag.StringVar(&o.root, "root", "..", "the repository, with bin/cleat")
 	flag.StringVar(&o.data, "data", os.TempDir(), "the `directory` for the servers' data, on the disk to measure")
 	flag.IntVar(&o.rounds, "rounds", roundsMin, "the number of rounds")
-	flag.DurationVar(&o.length, "for", 1500*time.Millisecond, "the length of a measurement")
-	flag.DurationVar(&o.warm, "warm", 500*time.Millisecond, "the warm-up before each measurement")
+	flag.DurationVar(&o.length, "for", time.Second, "the length of a measurement; at least 20 s for the headline")
+	flag.DurationVar(&o.warm, "warm", 300*time.Millisecond, "the warm-up before each measurement")
 	flag.StringVar(&o.baseline, "baseline", "", "another cleat `binary`, to print the ratios to it")
 	flag.StringVar(&o.only, "only", "", "run the workloads that match this `regexp`")
 	flag.Func("steps", "run only the steps that match this `regexp`", func(s string) (err error) {
