@@ -68,13 +68,9 @@ func (j *judge) mayMissRetained(v *watcher, w *op, later []*op, at time.Time) bo
 	return w.marker == "" && (purged || !v.b.strict() && j.mayOmit(w, later, at))
 }
 
-// mayOmit reports whether an ordinary resume may have left out a value by the given time. The value must have left the
-// bucket, and the key must have been without a value because its newest one had expired.
+// mayOmit reports whether an ordinary resume may have left out a value by the given time. The key's newest revision must
+// have expired since the value was written, which also ends the older ones (ADR 101).
 func (j *judge) mayOmit(w *op, later []*op, at time.Time) bool {
-	lost := j.lost[w.key]
-	if !j.h.mayExpire(w, at) && len(later)+len(lost) < j.h.keep {
-		return false
-	}
 	writes := append([]*op{w}, later...)
 	for i, n := range writes {
 		replaced := at
@@ -85,14 +81,14 @@ func (j *judge) mayOmit(w *op, later []*op, at time.Time) bool {
 			return true
 		}
 	}
-	return slices.ContainsFunc(lost, func(n *op) bool { return j.h.mayExpire(n, at) })
+	return slices.ContainsFunc(j.lost[w.key], func(n *op) bool { return j.h.mayExpire(n, at) })
 }
 
 // expirySlack is how long after its deadline a value has certainly left a healthy bucket.
 const expirySlack = time.Second
 
-// revived returns an error if an ordinary resume has received the last value of a key that had expired before it began.
-// No delete would follow that value.
+// revived returns an error if an ordinary resume has received a value of a key that had expired before it began, and no
+// marker follows that value.
 func (j *judge) revived(v *watcher) error {
 	if v.resumed == 0 || v.b.strict() || !j.h.clocks {
 		return nil
@@ -104,8 +100,9 @@ func (j *judge) revived(v *watcher) error {
 		}
 		w := writes[len(writes)-1]
 		unknown := slices.ContainsFunc(j.h.ops, func(o *op) bool { return o.write && o.key == s.key && o.end == 0 })
-		if w.rev == s.rev && w.ttl > 0 && w.marker == "" && !unknown && w.to.Add(w.ttl+expirySlack).Before(v.resumedAt) {
-			return broken([]*op{w}, "%s: %s received revision %d, which had expired before it resumed", v.b.Name, v.name, w.rev)
+		deleted := slices.ContainsFunc(writes, func(o *op) bool { return o.rev >= s.rev && o.marker != "" })
+		if w.ttl > 0 && !deleted && !unknown && w.to.Add(w.ttl+expirySlack).Before(v.resumedAt) {
+			return broken([]*op{w}, "%s: %s received revision %d, whose key had expired before it resumed", v.b.Name, v.name, s.rev)
 		}
 	}
 	return nil
@@ -124,7 +121,9 @@ func TestCheckerOfResumes(t *testing.T) {
 		{"omits an expired key", false, 1, []time.Duration{0, time.Second}, nil, true},
 		{"revives an expired key", false, 1, []time.Duration{0, time.Second}, []uint64{2, 3}, false},
 		{"omits a value that was replaced in time", false, 1, []time.Duration{5 * time.Second, 0}, []uint64{3}, false},
-		{"omits a value that is still stored", false, 2, []time.Duration{0, time.Second}, nil, false},
+		{"omits the history of an expired key", false, 2, []time.Duration{0, time.Second}, nil, true},
+		{"revives the history of an expired key", false, 2, []time.Duration{0, time.Second}, []uint64{2}, false},
+		{"omits the history of a live key", false, 2, []time.Duration{0, time.Hour}, []uint64{3}, false},
 		{"strict, complete", true, 1, []time.Duration{0, time.Second}, []uint64{2, 3}, true},
 		{"strict, omits an expired key", true, 1, []time.Duration{0, time.Second}, nil, false},
 	} {
