@@ -14,7 +14,7 @@ type Pattern struct {
 	elements []string // from the root; ** stands for any number of them
 	dirsOnly bool
 
-	// Malformed says why git would match nothing, if the pattern is accepted only because version 0.9 accepted it.
+	// Malformed is the syntax error of an invalid pattern that version 0.9 accepted. Such a pattern matches as it did then.
 	Malformed error
 }
 
