@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // In one run of three, the buckets have a retention window that is longer than the run. No fault then excuses a missing
@@ -14,8 +15,16 @@ import (
 // Unless resumes are strict, the expiry of a key also excuses its values, because these buckets leave no marker for it. A
 // watcher that resumes afterwards must then not receive them.
 
-// retentionFromSeed is the first seed after those of "make test-all".
+// retentionFromSeed is the first seed after the default ones of TestSeeds.
 const retentionFromSeed = 125
+
+// The default seeds have no retention. These cover strict and ordinary resumes on each engine.
+func TestRetentionSeeds(t *testing.T) {
+	effort.Long(t)
+	for _, seed := range []uint64{138, 141, 144} {
+		simulate(t, seed)
+	}
+}
 
 // retention returns the metadata of a bucket of the run.
 func (w *world) retention(engine string) map[string]string {
