@@ -11,7 +11,6 @@
 package lsm
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -344,8 +343,7 @@ func (e *Engine) checkpoint(applied storage.Applied) error {
 	return e.db.saveFloor()
 }
 
-// dispose gets rid of the bytes of erased messages: their tombstones are compacted with all that
-// lies below them, and the files that held them are removed.
+// dispose removes the bytes of erased messages from the disk, by compacting their tombstones through all levels.
 func (e *Engine) dispose() error {
 	g, v := e.read()
 	var seqs []uint64
@@ -355,6 +353,13 @@ func (e *Engine) dispose() error {
 	}
 	if err := e.end(g, v); err != nil {
 		return err
+	}
+	compact := func(seq uint64) error { return e.db.compact(g.seq(kindMessage, seq), g.seq(kindMessage, seq+1)) }
+	if len(seqs) > 0 && e.db.compactionsFail() {
+		// Try without new tombstones first, so that each retry does not add a table to a full disk.
+		if err := compact(seqs[0]); err != nil {
+			return err
+		}
 	}
 	// A snapshot may have let a message and its tombstone reach the last level together. Only a newer tombstone makes
 	// a compaction rewrite that table.
@@ -371,9 +376,8 @@ func (e *Engine) dispose() error {
 	b := e.db.NewBatch()
 	defer b.Close()
 	for _, seq := range seqs {
-		key := g.seq(kindMessage, seq)
-		if err := e.db.Compact(context.Background(), key, g.seq(kindMessage, seq+1), false); err != nil {
-			return e.db.explain(err)
+		if err := compact(seq); err != nil {
+			return err
 		}
 		if err := b.Delete(g.seq(kindErased, seq), nil); err != nil {
 			return err

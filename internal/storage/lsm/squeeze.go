@@ -1,7 +1,6 @@
 package lsm
 
 import (
-	"context"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -47,7 +46,7 @@ func (e *Engine) Squeeze(full bool) error {
 		return nil
 	}
 	first := best.Smallest.UserKey
-	return e.db.explain(e.db.Compact(context.Background(), first, append(slices.Clone(first), 0), false))
+	return e.db.compact(first, append(slices.Clone(first), 0))
 }
 
 // deletedBytes estimates the bytes that a table's tombstones delete. Pebble assumes values of average size, so the estimate

@@ -43,6 +43,7 @@ type database struct {
 	damaged atomic.Pointer[string]
 	end     *ending
 	retries retries
+	stall   stallSignal
 	running atomic.Bool // see spaceWaitFS
 	bulk    *bulkSpans
 	sending atomic.Int32 // calls of WriteSnapshot in progress
@@ -109,7 +110,7 @@ func (d *database) options(o options) *pebble.Options {
 					d.bulk.flushed()
 				}
 			},
-			CompactionEnd:  func(info pebble.CompactionInfo) { d.retries.compaction.note(info.Err) },
+			CompactionEnd:  d.compactionEnded,
 			DataCorruption: func(info pebble.DataCorruptionInfo) { d.damaged.Store(&info.Path) },
 		},
 	}

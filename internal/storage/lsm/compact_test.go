@@ -1,0 +1,122 @@
+package lsm_test
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/lsm"
+	"github.com/cleatkv/cleat/sim/simfs"
+)
+
+const stalledMessages, stalledMessageBytes = 64, 32 << 10
+
+// stalledEngine is an engine on a disk that has room for small flushes, but not for the compaction that Pebble keeps retrying.
+type stalledEngine struct {
+	storage.Engine
+	t  *testing.T
+	fs *simfs.FS
+}
+
+func newStalledEngine(t *testing.T) stalledEngine {
+	t.Helper()
+	e := stalledEngine{t: t, fs: simfs.New(1, simfs.Strict)}
+	e.fs.SetCapacity(stalledMessages * stalledMessageBytes * 3 / 2)
+	s, err := lsm.OpenStore(e.fs, "db", lsm.WithReport(func(string) {}))
+	e.must(err)
+	e.Engine, err = s.Open("a", storage.Options{})
+	e.must(err)
+	t.Cleanup(func() { e.must(e.Close(), s.Close()) })
+	// Freeing the disk ends a call that would block forever.
+	rescue := time.AfterFunc(time.Minute, func() {
+		t.Error("still blocked after a minute")
+		e.fs.SetCapacity(1 << 30)
+	})
+	t.Cleanup(func() { rescue.Stop() })
+
+	random := rand.NewChaCha8([32]byte{})
+	for seq := uint64(1); seq <= stalledMessages; seq++ {
+		data := make([]byte, stalledMessageBytes)
+		_, _ = random.Read(data)
+		tx := e.Begin()
+		e.must(tx.Append(storage.Message{Seq: seq, Time: int64(seq), Subject: fmt.Sprint("k", seq), Data: data}))
+		e.commit(tx)
+	}
+	e.must(e.Checkpoint())
+	e.remove(1, 1)
+	e.remove(2, 2)
+	time.Sleep(time.Second) // Pebble loads the statistics of tables in the background.
+	return e
+}
+
+func (e stalledEngine) must(errs ...error) {
+	e.t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		e.t.Fatal(err)
+	}
+}
+
+func (e stalledEngine) commit(tx storage.Tx) {
+	e.t.Helper()
+	e.must(tx.Commit(storage.Applied{Index: tx.Applied().Index + 1, Term: 1}))
+}
+
+func (e stalledEngine) remove(first, last uint64) {
+	e.t.Helper()
+	tx := e.Begin()
+	for seq := first; seq <= last; seq++ {
+		_, err := tx.Remove(seq)
+		e.must(err)
+	}
+	e.commit(tx)
+	e.must(e.Checkpoint())
+}
+
+// Squeeze must return, because its caller runs the checkpoint that lets later removals free the disk.
+func TestSqueezeReturnsWhileCompactionsFail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newStalledEngine(t)
+		squeezer := e.Engine.(storage.Squeezer)
+		if err := squeezer.Squeeze(true); !errors.Is(err, syscall.ENOSPC) {
+			t.Fatalf("Squeeze returned %v, want ENOSPC", err)
+		}
+		e.remove(3, stalledMessages-1)
+		time.Sleep(2 * time.Second)
+		e.must(squeezer.Squeeze(true))
+		if size := lsm.TableBytes(e.Engine); size > 2*stalledMessageBytes {
+			t.Errorf("the tables of one message take %d bytes", size)
+		}
+	})
+}
+
+func TestErasureIsRetriedWhileCompactionsFail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newStalledEngine(t)
+		tx := e.Begin()
+		_, err := tx.Erase(3)
+		e.must(err)
+		e.commit(tx)
+		var before int64
+		for attempt := range 5 {
+			if err := e.Checkpoint(); !errors.Is(err, syscall.ENOSPC) {
+				t.Fatalf("Checkpoint returned %v, want ENOSPC", err)
+			}
+			size := lsm.TableBytes(e.Engine)
+			if attempt > 0 && size != before {
+				t.Fatalf("a retry grew the tables from %d to %d bytes", before, size)
+			}
+			before = size
+		}
+		e.fs.SetCapacity(1 << 30)
+		time.Sleep(time.Second)
+		e.must(e.Checkpoint())
+		if freed := before - lsm.TableBytes(e.Engine); freed < 3*stalledMessageBytes || e.Dirty() != 0 {
+			t.Errorf("%d bytes were freed, and %d are dirty", freed, e.Dirty())
+		}
+	})
+}
