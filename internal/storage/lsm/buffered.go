@@ -3,6 +3,7 @@ package lsm
 import (
 	"bufio"
 	"errors"
+	"os"
 	"strings"
 	"sync"
 
@@ -31,45 +32,62 @@ func (fs bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 func (fs bufferedFS) Unwrap() vfs.FS { return fs.FS }
 
 // bufferedFile is a table that is being written. Pebble only appends to it, and syncs it before it uses it. After a
-// failed write, every later write and sync fails too.
+// failed write or sync, every later one fails too.
 type bufferedFile struct {
 	vfs.File
-	w *bufio.Writer // nil once closed
+	w   *bufio.Writer // nil once closed
+	err error         // why it was closed
 }
 
 // Write implements vfs.File.
-func (f *bufferedFile) Write(b []byte) (int, error) { return f.w.Write(b) }
+func (f *bufferedFile) Write(b []byte) (int, error) {
+	if f.w == nil {
+		return 0, f.err
+	}
+	return f.w.Write(b)
+}
 
 // Sync implements vfs.File.
-func (f *bufferedFile) Sync() error {
-	if err := f.w.Flush(); err != nil {
-		return err
-	}
-	return f.File.Sync()
-}
+func (f *bufferedFile) Sync() error { return f.flushAnd(f.File.Sync) }
 
 // SyncData implements vfs.File.
-func (f *bufferedFile) SyncData() error {
-	if err := f.w.Flush(); err != nil {
-		return err
-	}
-	return f.File.SyncData()
-}
+func (f *bufferedFile) SyncData() error { return f.flushAnd(f.File.SyncData) }
 
 // SyncTo implements vfs.File.
 func (f *bufferedFile) SyncTo(length int64) (full bool, err error) {
-	if err := f.w.Flush(); err != nil {
-		return false, err
+	err = f.flushAnd(func() (err error) {
+		full, err = f.File.SyncTo(length)
+		return err
+	})
+	return full, err
+}
+
+// flushAnd closes the file if the flush or sync fails. Pebble deletes such a table without closing it, so it would keep
+// its disk space until a garbage collection closes the descriptor.
+func (f *bufferedFile) flushAnd(syncFile func() error) error {
+	if f.w == nil {
+		return f.err
 	}
-	return f.File.SyncTo(length)
+	err := f.w.Flush()
+	if err == nil {
+		err = syncFile()
+	}
+	if err != nil {
+		_ = f.Close() // The first error is the cause.
+		f.err = err
+	}
+	return err
 }
 
 // Close implements vfs.File.
-func (f *bufferedFile) Close() (err error) {
-	if w := f.w; w != nil {
-		err, f.w = w.Flush(), nil
-		w.Reset(nil)
-		tableBuffers.Put(w)
+func (f *bufferedFile) Close() error {
+	w := f.w
+	if w == nil {
+		return f.err
 	}
+	f.w, f.err = nil, os.ErrClosed
+	err := w.Flush()
+	w.Reset(nil)
+	tableBuffers.Put(w)
 	return errors.Join(err, f.File.Close())
 }

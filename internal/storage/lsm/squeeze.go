@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -27,7 +28,7 @@ func (e *Engine) Squeeze(full bool) error {
 	if err != nil {
 		return e.db.explain(err)
 	}
-	var best *pebble.SSTableInfo
+	var candidates []*pebble.SSTableInfo
 	var size, garbage uint64
 	for level, tables := range levels {
 		for i := range tables {
@@ -37,16 +38,21 @@ func (e *Engine) Squeeze(full bool) error {
 				continue
 			}
 			garbage += deletedBytes(t)
-			if best == nil || deletedBytes(t) > deletedBytes(best) {
-				best = t
-			}
+			candidates = append(candidates, t)
 		}
 	}
-	if best == nil || !full && garbage < min(max(size/squeezeShare, squeezeBytesMin), squeezeBytesMax) {
+	if len(candidates) == 0 || !full && garbage < min(max(size/squeezeShare, squeezeBytesMin), squeezeBytesMax) {
 		return nil
 	}
-	first := best.Smallest.UserKey
-	return e.db.compact(first, append(slices.Clone(first), 0))
+	slices.SortStableFunc(candidates, func(a, b *pebble.SSTableInfo) int { return cmp.Compare(deletedBytes(b), deletedBytes(a)) })
+	// After a failure, try the next table. It may need less space, or have the tombstones that let the first one fit.
+	first := candidates[e.db.failedSqueezes.Load()%uint64(len(candidates))].Smallest.UserKey
+	if err := e.db.compact(first, append(slices.Clone(first), 0)); err != nil {
+		e.db.failedSqueezes.Add(1)
+		return err
+	}
+	e.db.failedSqueezes.Store(0)
+	return nil
 }
 
 // deletedBytes estimates the bytes that a table's tombstones delete. Pebble assumes values of average size, so the estimate

@@ -48,6 +48,8 @@ type database struct {
 	bulk    *bulkSpans
 	sending atomic.Int32 // calls of WriteSnapshot in progress
 
+	failedSqueezes atomic.Uint64 // consecutive
+
 	mu struct {
 		sync.Mutex
 		last    keyed // number given out last
