@@ -122,7 +122,7 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 		written = 0 // A little at a time: what compaction takes comes back with the next checkpoint.
 		if e, ok := l.engine.(storage.Squeezer); ok && !u.squeezed.Equal(now) {
 			u.squeezed = now
-			s.report(e.Squeeze(u.room.Full() || u.c.Log.NoSpace()))
+			s.report(e.Squeeze(u.room.Cramped() || u.c.Log.NoSpace()))
 		}
 	}
 	if u.slack.postpone(l.engine, written, u.room.DiskBytes(), now) {

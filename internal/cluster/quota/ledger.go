@@ -20,6 +20,9 @@ const (
 	keptFreeShare = 5
 	keptFreeMax   = 256 << 20
 
+	// crampedMax is about what a message of 8 MiB is charged.
+	crampedMax = 17 << 20
+
 	// ampleBytes is the spare disk space above which checks for free space need not always measure how much data in
 	// memory has yet to be written.
 	ampleBytes = 4 << 30
@@ -72,10 +75,17 @@ func NewLedger(o Options) *Ledger {
 	return l
 }
 
-// Open finds the files that an earlier run created to reserve disk space. Call it before Count and Relieve.
+// Open finds the files that an earlier run created to reserve disk space. On a full disk it releases some, because the
+// rocksdb engine writes a manifest when it opens. Call it before Count and Relieve.
 func (l *Ledger) Open(now time.Time) error {
-	l.usage()
-	return l.ballast.open(l.opts.FS, l.opts.Dir, now)
+	free, size, ok := l.usage()
+	if err := l.ballast.open(l.opts.FS, l.opts.Dir, now); err != nil || !ok || free >= ballastAt {
+		return err
+	}
+	if err := l.release(free, size, now); err != nil { // The server may start without that space.
+		l.opts.Logger.Warn("Cannot release reserved disk space", "error", err)
+	}
+	return nil
 }
 
 // Admit charges a write that this server handles as leader, and reports whether it fits.
@@ -113,6 +123,9 @@ func (l *Ledger) Free() (bytes int64, ok bool) {
 
 // Full reports whether the disk has no room for messages.
 func (l *Ledger) Full() bool { return l.disk.Load() < 0 }
+
+// Cramped reports whether the disk may refuse large messages. Their refusal uses no space, so it may never become Full.
+func (l *Ledger) Cramped() bool { return l.disk.Load() < min(margin(l.size.Load())/2, crampedMax) }
 
 // Tight reports whether the disk is full or nearly so, and space should be reclaimed without delay.
 func (l *Ledger) Tight() bool { return l.tight.Load() || l.Full() || l.opts.Stores.LogFull() }
@@ -200,6 +213,10 @@ func (l *Ledger) Relieve(now time.Time) error {
 	if backlog := l.opts.Stores.Backlog(); backlog <= 0 && !l.opts.Stores.LogFull() || free >= backlog+ballastAt {
 		return nil
 	}
+	return l.release(free, size, now)
+}
+
+func (l *Ledger) release(free, size int64, now time.Time) error {
 	freed, err := l.ballast.release(size, now)
 	if freed > 0 {
 		l.opts.Logger.Warn("Released reserved disk space so that deleted data can be reclaimed",
