@@ -67,6 +67,15 @@ func (f *fullDisks) update(full bool, now time.Time) (shed bool) {
 // DiskFull reports whether this server's disk has no space for writes.
 func (c *Cluster) DiskFull() bool { return c.full.local.Load() }
 
+// MeasureDiskFull is DiskFull with a new measurement, so it also works while the server stops.
+func (c *Cluster) MeasureDiskFull() bool {
+	if c.opts.MessagesOnly {
+		return false
+	}
+	room, _ := c.upkeep.room.MeasureRoom()
+	return room < 0
+}
+
 // checkFullDisk checks whether this server's disk is full. While it is, the server tells its peers so and transfers the
 // leadership of its groups to servers that have space.
 func (c *Cluster) checkFullDisk(now time.Time) {

@@ -9,8 +9,16 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 )
 
-// stop stops the parts in the reverse order of starting, and continues when one fails. It gives up on a stalled disk,
-// which is as safe as a crash.
+// fullDiskStopTimeout limits a shutdown on a full disk, where a checkpoint may wait for space forever.
+const fullDiskStopTimeout = 15 * time.Second
+
+// diskState is the part of the cluster that tells why a shutdown may hang.
+type diskState interface {
+	ProbeDisk() error
+	MeasureDiskFull() bool
+}
+
+// stop stops the parts in the reverse order of starting, and continues when one fails.
 func (n *node) stop() error {
 	n.stopping.Store(true)
 	n.log.Info("Initiating Shutdown...")
@@ -23,14 +31,30 @@ func (n *node) stop() error {
 		}
 		stopped <- errors.Join(errs...)
 	}()
+	if n.cluster == nil {
+		return <-stopped
+	}
+	return awaitStop(stopped, n.cluster)
+}
+
+// awaitStop returns the result of a shutdown. It gives up on a stalled or full disk, which is as safe as a crash.
+func awaitStop(stopped <-chan error, disk diskState) error {
+	began := time.Now()
 	for wait := stopTimeout; ; wait = time.Second {
 		select {
 		case err := <-stopped:
 			return err
 		case <-time.After(wait):
 		}
-		if n.cluster != nil && errors.Is(n.cluster.ProbeDisk(), cluster.ErrDiskStalled) && len(stopped) == 0 {
-			return fmt.Errorf("exiting without a checkpoint, because %w; no acknowledged write is lost", cluster.ErrDiskStalled)
+		var reason error
+		switch {
+		case errors.Is(disk.ProbeDisk(), cluster.ErrDiskStalled):
+			reason = cluster.ErrDiskStalled
+		case time.Since(began) >= fullDiskStopTimeout && disk.MeasureDiskFull():
+			reason = errors.New("the disk is full")
+		}
+		if reason != nil && len(stopped) == 0 {
+			return fmt.Errorf("exiting without a checkpoint, because %w; no acknowledged write is lost", reason)
 		}
 	}
 }
