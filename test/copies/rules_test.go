@@ -114,6 +114,14 @@ func (o *oracle) mirrored(name string, want, got key) error {
 	if got.deadline.expiry == "unknown" {
 		got.deadline = want.deadline
 	}
+	// leafnodes.md: a mirror "skips a value that is too large". It reports that only until the key gets one that fits.
+	if o.lowered && o.MaxValue > 0 && len(want.history) > 0 {
+		newest := want.newest()
+		want.history = slices.DeleteFunc(slices.Clone(want.history), func(r *revision) bool {
+			return r != newest && len(r.Data) > o.MaxValue &&
+				!slices.ContainsFunc(got.history, func(kept *revision) bool { return kept.Seq == r.Seq })
+		})
+	}
 	return o.promoted(name, want, got)
 }
 
@@ -158,7 +166,13 @@ func (o *oracle) sourced(name string, want, got key) error {
 // were", so what arrived after the backup gets other revisions.
 func (o *oracle) continued(source *reading) rule {
 	return func(name string, want, got key) error {
-		if held := source.keys[name]; held.value != "" && held.newest().Time.Before(o.since) {
+		held := source.keys[name]
+		// If a value is evicted just after its deadline, only the restored origin writes its marker.
+		if o.evicts() && len(want.history) == 0 && held.value != "" && isShort(ttlOf(held.newest().header)) &&
+			len(got.history) > 0 && got.newest().isServerMarker() {
+			return nil
+		}
+		if held.value != "" && held.newest().Time.Before(o.since) {
 			if err := cmp.Or(sameValue(held, got), sameDeadline(held.deadline, got.deadline, 0), o.sameHistory(held, got)); err != nil {
 				return fmt.Errorf("%w\n\tsource: %s", err, held)
 			}
