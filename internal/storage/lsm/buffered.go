@@ -3,7 +3,7 @@ package lsm
 import (
 	"bufio"
 	"errors"
-	"os"
+	iofs "io/fs"
 	"strings"
 	"sync"
 
@@ -85,7 +85,7 @@ func (f *bufferedFile) Close() error {
 	if w == nil {
 		return f.err
 	}
-	f.w, f.err = nil, os.ErrClosed
+	f.w, f.err = nil, iofs.ErrClosed
 	err := w.Flush()
 	w.Reset(nil)
 	tableBuffers.Put(w)
