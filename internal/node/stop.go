@@ -12,7 +12,7 @@ import (
 // fullDiskStopTimeout limits a shutdown on a full disk, where a checkpoint may wait for space forever.
 const fullDiskStopTimeout = 15 * time.Second
 
-// diskState is the part of the cluster that tells why a shutdown may hang.
+// diskState reports whether the disk is stalled or full. Either can block a shutdown.
 type diskState interface {
 	ProbeDisk() error
 	MeasureDiskFull() bool

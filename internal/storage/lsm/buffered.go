@@ -62,8 +62,8 @@ func (f *bufferedFile) SyncTo(length int64) (full bool, err error) {
 	return full, err
 }
 
-// flushAnd closes the file if the flush or sync fails. Pebble deletes such a table without closing it, so it would keep
-// its disk space until a garbage collection closes the descriptor.
+// flushAnd flushes the buffer, calls syncFile, and closes the file if either fails. Pebble deletes such a table without
+// closing it, so it would keep its disk space until a garbage collection closes the descriptor.
 func (f *bufferedFile) flushAnd(syncFile func() error) error {
 	if f.w == nil {
 		return f.err

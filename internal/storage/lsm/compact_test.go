@@ -109,7 +109,7 @@ func TestSqueezeReturnsWhileCompactionsFail(t *testing.T) {
 	})
 }
 
-// A compaction with the first part of a purge does not fit. It does once the later tombstones have joined its level.
+// After a partial purge, the surviving values are too large to rewrite. Squeeze must move on to the later tombstones.
 // This needs the real clock, by which Pebble suspends automatic compactions of a range that has failed.
 func TestSqueezeTriesOtherTablesWhileCompactionsFail(t *testing.T) {
 	t.Parallel()

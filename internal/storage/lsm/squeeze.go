@@ -16,7 +16,7 @@ const (
 )
 
 // Squeeze implements storage.Squeezer. Pebble may leave tombstones in an upper level for a long time, and the data that they
-// delete keeps its space until then. Each call compacts the table whose tombstones delete the most bytes. It passes only
+// delete keeps its space until then. Each call compacts one table, preferably the one that frees most. It passes only
 // that table's first key, because compacting a whole range at once could need more space than the disk has.
 func (e *Engine) Squeeze(full bool) error {
 	e.work.Lock()
