@@ -127,6 +127,10 @@ func (o *oracle) mirrored(name string, want, got key) error {
 
 // promoted is the rule for a bucket that was a mirror. Its histories may start at other revisions than the origin's.
 func (o *oracle) promoted(name string, want, got key) error {
+	// leafnodes.md: "If room is short, it also omits deleted keys that it never had."
+	if o.lowered && o.MaxBytes > 0 && want.value == "" && len(got.history) == 0 {
+		return nil
+	}
 	if len(want.history) == 0 || len(got.history) == 0 {
 		return o.identical(name, want, got)
 	}
