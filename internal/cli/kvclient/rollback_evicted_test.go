@@ -29,7 +29,9 @@ func (b *retainedBucket) putLeased(key, value string) {
 }
 
 func TestRollbackNamesEvictedKeysThatItDoesNotWrite(t *testing.T) {
-	for name, c := range map[string]struct{ before, after func(*retainedBucket, string, string) }{
+	for name, c := range map[string]struct {
+		before, after func(*retainedBucket, string, string)
+	}{
 		"equal":             {before: func(b *retainedBucket, key, value string) { b.put(key, value) }},
 		"equal and leased":  {before: (*retainedBucket).putLeased},
 		"skipped as leased": {after: (*retainedBucket).putLeased},
