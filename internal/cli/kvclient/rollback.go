@@ -35,7 +35,6 @@ type Rollback struct {
 	agedOut bool                     // the bucket's TTL is the reason for a skip
 	ttls    map[string]time.Duration // by key; see api.PastEntry.TTL
 	renewed map[string]bool          // the keys that get the bucket's TTL as their own, so that they inherit no other
-	kept    []*api.PastEntry         // the current values of equal and skipped keys, if the bucket may evict them
 	made    time.Time
 	config  *jetstream.StreamConfig
 }
@@ -187,20 +186,11 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 	for _, key := range slices.Sorted(maps.Keys(pairs)) {
 		was, is := pairs[key][0], pairs[key][1]
 		had, has := was != nil && !was.Deleted, is != nil && !is.Deleted
-		keep := func() {
-			if has && evictsOldest(cfg) {
-				plan.kept = append(plan.kept, is)
-			}
-		}
-		skip := func(reason string) {
-			plan.Skipped = append(plan.Skipped, SkippedKey{key, reason})
-			keep()
-		}
+		skip := func(reason string) { plan.Skipped = append(plan.Skipped, SkippedKey{key, reason}) }
 		switch {
 		case !had && !has, strings.Contains(key, "._cleat."): // Such keys are the state of locks and transactions.
 		case had && has && !was.Erased && bytes.Equal(was.Value, is.Value):
 			plan.Equal++
-			keep()
 		case had && was.Erased:
 			skip("purged")
 		case had && was.Leased, has && is.Leased:

@@ -23,6 +23,13 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 	if err != nil {
 		return nil, Explain(err, c.Bucket, "")
 	}
+	if evictsOldest(&b.Info.Config) {
+		return c.rollAndCheckEvicted(ctx, b, plan)
+	}
+	return c.roll(ctx, b, plan)
+}
+
+func (c Past) roll(ctx context.Context, b *natskv.Bucket, plan *Rollback) (results []ChangeResult, err error) {
 	x := &executor{client: c.Client, bucket: c.Bucket, origin: b, scope: plan.filter, revision: plan.seen, fence: plan.fence,
 		keepsMarkers: true, ttl: plan.ttlHeader}
 	pending := slices.Clone(plan.Changes) // The plan keeps the values of the preview, for the report.
@@ -42,8 +49,7 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 		}
 		attempted, err := writeParts(ctx, x.commit, pending[:firstShape], pending[firstShape:])
 		if err == nil {
-			results = append(results, attempted...)
-			return results, c.checkEvicted(ctx, b, plan, results)
+			return append(results, attempted...), nil
 		}
 		done := slices.IndexFunc(attempted, func(r ChangeResult) bool { return r.Err != nil })
 		results = append(results, attempted[:done]...)

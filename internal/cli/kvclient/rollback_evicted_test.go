@@ -1,6 +1,7 @@
 package kvclient
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
 )
 
 // discardOldAbove makes the bucket evict its oldest revisions beyond a count.
@@ -65,6 +67,7 @@ func TestRollbackDoesNotReportReplacedKeysAsEvicted(t *testing.T) {
 	t.Parallel()
 	b := startRetained(t, "memory")
 	b.discardOldAbove(100, 1)
+	b.put("compacted", "1")
 	b.put("renewed", "1")
 	b.putLeased("released", "1")
 	good := b.put("k", "good")
@@ -74,7 +77,31 @@ func TestRollbackDoesNotReportReplacedKeysAsEvicted(t *testing.T) {
 	plan, err := b.at(good).PlanRollback(b.ctx, ">")
 	b.check(err)
 	b.put("renewed", "1")
+	b.check(b.store.Delete(b.ctx, "compacted"))
+	b.check(b.store.PurgeDeletes(b.ctx, jetstream.DeleteMarkersOlderThan(-1)))
 	b.check(b.store.Delete(b.ctx, "released"))
 	_, err = b.at(good).Roll(b.ctx, plan)
 	b.check(err)
+}
+
+// The first transaction evicts keys that the second one expects.
+func TestRollbackThatStopsNamesEvictedKeys(t *testing.T) {
+	t.Parallel()
+	const keys = 1100
+	b := startRetained(t, "memory")
+	for _, value := range []string{"good", "wrong"} {
+		for i := range keys {
+			_, err := b.JS.PublishAsync(fmt.Sprintf("$KV.B.%04d", keys-i), []byte(value))
+			b.check(err)
+		}
+		<-b.JS.PublishAsyncComplete()
+	}
+	b.discardOldAbove(keys, 2)
+	plan, err := b.at(keys).PlanRollback(b.ctx, ">")
+	b.check(err)
+	_, err = b.at(keys).Roll(b.ctx, plan)
+	want := fmt.Sprintf("has evicted %d keys", keys-len(b.current()))
+	if cli.ExitCode(err) != cli.ExitConflict || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want a conflict with %q", err, want)
+	}
 }
