@@ -164,7 +164,8 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 		}
 		failed, err := f.step(ctx, w)
 		if err == nil && successor != nil {
-			w, successor = successor, w
+			w.close() // After the successor's next checkpoint, a prune may delete this backup.
+			w, successor = successor, nil
 			f.Notify("following in backup " + w.head.ID + " after a new full copy")
 			failed, err = f.step(ctx, w)
 		}

@@ -58,6 +58,9 @@ func (s *Store) prune(ctx context.Context, now time.Time, keep time.Duration, dr
 		p.keep(heads[0])
 		p.keepFirst(heads, func(h *head) bool { return h.Follow && now.Sub(h.To) < activeFor })
 		p.keepFirst(heads, isComplete)
+		if own == nil { // A follower does not prune during its handover.
+			p.keepHandovers(heads, now)
+		}
 		for _, name := range heads[0].Missing {
 			p.keepFirst(heads, func(h *head) bool {
 				_, ok := h.Streams[name]
@@ -157,6 +160,21 @@ func (p *pruner) keep(h *head) {
 func (p *pruner) keepFirst(heads []*head, wanted func(*head) bool) {
 	if i := slices.IndexFunc(heads, wanted); i >= 0 {
 		p.keep(heads[i])
+	}
+}
+
+// keepHandovers keeps a periodic full copy that has no later checkpoint yet, and the backup that it will replace. The
+// follower still writes to both, and would recreate the head of a deleted one without its files.
+func (p *pruner) keepHandovers(heads []*head, now time.Time) {
+	for _, next := range heads {
+		if !next.Follow || next.To.After(next.From) || now.Sub(next.To) >= activeFor {
+			continue
+		}
+		i := slices.IndexFunc(heads, func(h *head) bool { return h.Follow && h.Writer == next.Writer && h.Started.Before(next.Started) })
+		if i >= 0 {
+			p.keep(next)
+			p.keep(heads[i])
+		}
 	}
 }
 
