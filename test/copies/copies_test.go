@@ -135,6 +135,7 @@ func (r *round) record(at time.Time) *moment {
 // steadyPeriod has none of the events for which backup.md allows an origin a gap.
 func (r *round) steadyPeriod() *moment {
 	each(r.origins, func(o *origin) error { return o.work(30, 0) })
+	each(r.origins, (*origin).awaitFollowers) // backup.md: a restored source "that was lagging misses the deletes".
 	each(r.origins, (*origin).startDeadlines)
 	m := r.record(time.Now())
 	for _, g := range r.awaitBackup() {
