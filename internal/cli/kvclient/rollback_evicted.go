@@ -65,7 +65,8 @@ func (c Past) liveKeys(ctx context.Context, b *natskv.Bucket, filter string) (ma
 	return live, err
 }
 
-// evictedKeys returns the wanted keys that have no revision left, although they have not expired. It modifies wanted.
+// evictedKeys takes the keys that should have a value after the rollback, and returns those that are gone without having
+// expired. It removes the others from wanted.
 func (c Past) evictedKeys(ctx context.Context, b *natskv.Bucket, filter string, wanted map[string]*api.PastEntry) ([]string, error) {
 	b, err := b.Reopen(ctx)
 	if err != nil {
