@@ -124,7 +124,7 @@ func (s *Stream) displacedAt(seq uint64) int {
 }
 
 func (s *Stream) displacedByLease(id string) (bytes int) {
-	for _, subj := range s.leases.subjects(id) {
+	for _, subj := range s.leases.subjectsOf(id) {
 		bytes += s.displacedFrom(subj, true) // Its marker may be a rollup.
 		if bytes >= StepBytes {
 			break

@@ -126,18 +126,6 @@ func (t *LeaseTable) Append(all []Lease) []Lease {
 	return all
 }
 
-// subjects returns the keys of a lease, in no particular order. Any goroutine may call it.
-func (t *LeaseTable) subjects(id string) (all []string) {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	if e := t.byID[id]; e != nil {
-		for subj := range e.keys { // order: the state machine does not use the result
-			all = append(all, subj)
-		}
-	}
-	return all
-}
-
 // TakeEnded returns the sessions that have expired or were revoked since the last call. A session that merely lost its
 // last key is not among them.
 func (t *LeaseTable) TakeEnded() (ended []Lease) {
