@@ -70,7 +70,7 @@ func TestReroute(t *testing.T) {
 		{put, "leaderless healthy", 2, ClassOther, false},
 		{put, "silent healthy", 1, ClassNoReply, false},
 		{txn, "leaderless healthy", 4, ClassOther, false},
-		{txn, "silent healthy", 2, ClassNoReply, false},
+		{txn, "silent healthy", 3, ClassNoReply, false}, // The third message abandons the batch.
 		{change, "silent healthy", 1, ClassNoReply, false},
 		{change, "isolated silent healthy", 2, ClassNoReply, false},
 	} {
@@ -95,6 +95,9 @@ func TestReroute(t *testing.T) {
 				_, err = (&Bucket{js: a, reportsHistory: true}).Commit(t.Context(), []Op{{Key: "a"}, {Key: "b"}})
 			} else {
 				err = a.Request(t.Context(), test.request, nil, nil)
+			}
+			if err := nc.Flush(); err != nil { // A message that needs no reply may still be buffered.
+				t.Error(err)
 			}
 			if n := b.requests.Load(); test.cutOff && n > 1 && n <= test.requests+int32(revisitFor/reconnectInterval) {
 				test.requests = n // The count depends on how long the reconnects take.
