@@ -130,7 +130,7 @@ func (t *writing) applyWithAux() error {
 		return err
 	}
 	if t.bulk >= largeCopyBytes {
-		t.db.limit.extend(t.db.cache)
+		t.db.limit.add(t.db.cache, t.bulk)
 	}
 	if t.bulk > 0 {
 		t.db.bulk.wrote(t.keyed, t.bulk)

@@ -16,28 +16,36 @@ const (
 // that bypasses the cache, so they would fill it just as their copies need more memtables.
 type cacheLimit struct {
 	mu      sync.Mutex
+	copied  int64  // by large changes, since they last paused for cacheLimitFor
 	release func() // nil while the cache has its full size
 	timer   *time.Timer
 }
 
-// extend takes two fifths of the cache away until cacheLimitFor has passed.
-func (l *cacheLimit) extend(cache *pebble.Cache) {
+// add records a large change. Once such changes amount to a fifth of the cache, which is one memtable, it takes two fifths
+// away until they pause. A few large values need little memory, and must not evict the blocks of the small ones.
+func (l *cacheLimit) add(cache *pebble.Cache, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.release != nil {
+	if l.copied == 0 {
+		l.timer = time.AfterFunc(cacheLimitFor, l.end)
+	} else {
 		l.timer.Reset(cacheLimitFor)
-		return
 	}
-	l.release, l.timer = cache.Reserve(int(cache.MaxSize()*2/5)), time.AfterFunc(cacheLimitFor, l.end)
+	l.copied += bytes
+	if l.release == nil && l.copied >= cache.MaxSize()/5 {
+		l.release = cache.Reserve(int(cache.MaxSize() * 2 / 5))
+	}
 }
 
 // end restores the cache's size. It must be called before the database closes.
 func (l *cacheLimit) end() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.release != nil {
+	if l.copied > 0 {
 		l.timer.Stop()
-		l.release()
-		l.release = nil
 	}
+	if l.release != nil {
+		l.release()
+	}
+	l.copied, l.release = 0, nil
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-func TestCacheShrinksOnlyDuringLargeCopies(t *testing.T) {
+func TestCacheShrinksOnlyDuringSustainedLargeCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		must := func(errs ...error) {
 			t.Helper()
@@ -19,20 +19,30 @@ func TestCacheShrinksOnlyDuringLargeCopies(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		s, err := OpenStore(vfs.NewMem(), "db")
+		s, err := OpenStore(vfs.NewMem(), "db", WithCache(15*largeCopyBytes))
 		must(err)
 		e, err := s.Open("e", storage.Options{})
 		must(err)
 		defer func() { must(e.Close(), s.Close()) }()
-		for i, bytes := range []int{1000, largeCopyBytes, largeCopyBytes, 1000, largeCopyBytes} {
+		const small, large = 1000, largeCopyBytes
+		for i, step := range []struct {
+			bytes  int
+			shrunk bool
+		}{
+			{small, false},
+			{large, false}, {large, false}, {small, false}, // Too few.
+			{large, false}, {large, false}, {large, true}, {large, true}, {small, false},
+			{large, false}, {small, false},
+			{3 * large, true},
+		} {
 			change := e.Begin()
-			change.SetAux(storage.AuxBulk+"record", make([]byte, bytes))
+			change.SetAux(storage.AuxBulk+"record", make([]byte, step.bytes))
 			must(change.Commit(storage.Applied{Index: uint64(i + 1), Term: 1}))
 			time.Sleep(cacheLimitFor * 3 / 4)
 			s.db.limit.mu.Lock()
 			shrunk := s.db.limit.release != nil
 			s.db.limit.mu.Unlock()
-			if shrunk != (bytes == largeCopyBytes) {
+			if shrunk != step.shrunk {
 				t.Errorf("after change %d, the cache is shrunk: %t", i, shrunk)
 			}
 		}
