@@ -16,13 +16,14 @@ const (
 // that bypasses the cache, so they would fill it just as their copies need more memtables.
 type cacheLimit struct {
 	mu      sync.Mutex
-	copied  int64  // by large changes, since they last paused for cacheLimitFor
+	copied  int64  // bytes that large changes have copied since the last end
 	release func() // nil while the cache has its full size
 	timer   *time.Timer
 }
 
-// add records a large change. Once such changes amount to a fifth of the cache, which is one memtable, it takes two fifths
-// away until they pause. A few large values need little memory, and must not evict the blocks of the small ones.
+// add counts the bytes that a large change has copied. When the total reaches one memtable (a fifth of the cache), the
+// cache shrinks by two fifths, until no large change has come for cacheLimitFor. Below that total, the copies need little
+// memory, and a smaller cache would only slow down the reads of small values.
 func (l *cacheLimit) add(cache *pebble.Cache, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
