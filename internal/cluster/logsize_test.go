@@ -45,7 +45,9 @@ func TestIdleBucketDoesNotPinTheLog(t *testing.T) {
 		write("idle", 24)
 		want := last
 		time.Sleep(2 * checkpointAge)
-		write("busy", 150)
+		// 30 segments make the idle bucket's entries stale only once. If they became stale again as the writes end, moving them
+		// would free too little, and the replica would rightly drop them.
+		write("busy", 90)
 		time.Sleep(2 * checkpointAge)
 
 		for i, s := range c.servers[:2] {

@@ -425,8 +425,8 @@ func (l *Log) apply(g *group, u *Update, ops []op) []op {
 		rest = rest[n:]
 	}
 	if u.Compact.Index > g.start.Index {
+		l.reclaimer.compacting(g)
 		g.compact(u.Compact)
-		l.reclaimer.compacted(g)
 	}
 	g.consumed(u.Consumed)
 	if len(ops) == first && sync {

@@ -57,13 +57,19 @@ func (r *reclaimer) unpinned(g *group) {
 	}
 }
 
-// compacted is called after a compaction of g. The group's last row may still pin an old segment, but the group may now be
-// small enough to be relocated. That must not wait for the next full segment, because the log may be idle. The caller
-// holds g.mu.
-func (r *reclaimer) compacted(g *group) {
-	if g.pins && r.behind.Load() {
+// compacting is called before a compaction of g, which may make it worthwhile to relocate g or an older group. That must
+// not wait for the next full segment, because the log may be idle. The caller holds g.mu until g is compacted.
+func (r *reclaimer) compacting(g *group) {
+	if r.behind.Load() && (g.pins || r.largeAndStale(g)) {
 		r.look.Store(true)
 	}
+}
+
+// largeAndStale reports whether g has stale entries and is too large to be relocated as a small group. Small groups do not
+// count, because a pass visits every group and there may be thousands. The caller holds g.mu.
+func (r *reclaimer) largeAndStale(g *group) bool {
+	s, oldest := r.space.Load(), g.oldest(r.pinned.Load())
+	return oldest != 0 && oldest < s.staleBelow && g.size() > s.smallBytes()
 }
 
 // LossesRecorded tells the log that its owner has asked for the State of all its groups, and has recorded the losses. Until then

@@ -41,7 +41,7 @@ func (l *Log) AllowLossRows() { l.reclaimer.lossRows.Store(true) }
 // relocate moves the groups that keep many old segments on disk to the head of the log.
 func (r *reclaimer) relocate(space *space) {
 	w := &r.l.w
-	left := space.segment / 4
+	left := space.smallBytes()
 	var rest []pinner
 	for _, p := range r.pinners(left) {
 		if p.small && !p.stays && p.bytes <= left && p.oldest+segmentsPinned < w.active.number && r.move(p.g) {

@@ -52,6 +52,34 @@ func TestLargeGroupsDoNotPinTheLog(t *testing.T) {
 	}
 }
 
+// Moving an old group frees little while a large one needs the following segments. Once that one is compacted, the move must not
+// wait for another full segment: the log may be idle, and the old group's replica would drop its entries meanwhile.
+func TestRelocationFollowsCompactionOfALargeGroup(t *testing.T) {
+	l := testLog(t, vfs.NewMem())
+	defer l.Close()
+	size := int(l.o.SegmentBytes / 5)
+	put(t, l, Update{Group: 1, Entries: entries(1, 1, 4, 1, size)})
+	for l.w.active.number == 1 {
+		churn(t, l, 1)
+	}
+	put(t, l, Update{Group: 9, Remove: true})
+	const last = 8 * staleSegmentsMax
+	for i := uint64(1); i <= last; i++ {
+		put(t, l, Update{Group: 2, Entries: entries(2, i, i+1, 1, size)})
+	}
+	if l.Stale(1) != 3 || l.Stale(2) == 0 {
+		t.Fatalf("stale before the compaction: %d and %d", l.Stale(1), l.Stale(2))
+	}
+
+	put(t, l, Update{Group: 2, Compact: Position{Index: l.Stale(2), Term: 1}})
+	if st, _ := l.State(1); l.Stale(1) != 0 || st.First != 1 || st.Last != 3 {
+		t.Errorf("group 1 is stale up to %d: %+v", l.Stale(1), st)
+	}
+	if n := len(l.files.open); n > staleSegmentsMax+4 {
+		t.Errorf("the log has %d segments", n)
+	}
+}
+
 // A group's log may change between its relocation and the batch that makes that durable, and power may fail at any time.
 func TestRelocationAmongUpdates(t *testing.T) {
 	for seed := range effort.Pick[uint64](10, 30) {

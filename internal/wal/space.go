@@ -22,6 +22,9 @@ type space struct {
 
 func (s *space) crowded() bool { return s.used > (s.used+s.free)/crowdedShare }
 
+// smallBytes is how many bytes of small groups one pass relocates.
+func (s *space) smallBytes() int64 { return s.segment / 4 }
+
 // measure reads the disk usage, and publishes the result for Stale and Crowded. Only the writer calls it.
 func (r *reclaimer) measure() *space {
 	w, f := &r.l.w, &r.l.files
