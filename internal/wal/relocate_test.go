@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -77,6 +78,27 @@ func TestRelocationFollowsCompactionOfALargeGroup(t *testing.T) {
 	}
 	if n := len(l.files.open); n > staleSegmentsMax+4 {
 		t.Errorf("the log has %d segments", n)
+	}
+}
+
+// A relocation pass visits every group. With thousands of small groups, one pass per compaction would stall the writer.
+func TestCompactionOfASmallGroupStartsNoPass(t *testing.T) {
+	l := testLog(t, vfs.NewMem())
+	defer l.Close()
+	size := int(l.o.SegmentBytes / 5)
+	for g := GroupID(1); g <= 200; g++ { // Each pass can relocate only one of them, so most become stale.
+		put(t, l, Update{Group: g, Entries: entries(g, 1, 2, 1, size)})
+	}
+	groups := l.sorted()
+	i := slices.IndexFunc(groups, func(g *group) bool { return !g.pins && l.Stale(g.id) != 0 })
+	if i < 0 {
+		t.Fatal("no group is stale without pinning the oldest segment")
+	}
+
+	l.reclaimer.look.Store(false)
+	l.Submit([]Update{{Group: groups[i].id, Compact: Position{Index: 1, Term: 1}}}, func(error) {})
+	if l.reclaimer.look.Load() {
+		t.Error("the compaction requested a pass")
 	}
 }
 
