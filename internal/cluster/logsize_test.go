@@ -45,8 +45,8 @@ func TestIdleBucketDoesNotPinTheLog(t *testing.T) {
 		write("idle", 24)
 		want := last
 		time.Sleep(2 * checkpointAge)
-		// 30 segments make the idle bucket's entries stale only once. If they became stale again as the writes end, moving them
-		// would free too little, and the replica would rightly drop them.
+		// 90 puts fill 30 segments. With more, the idle bucket's relocated entries could become stale again just as the writes
+		// end. A second relocation would then free too little, and the replica would drop them, as intended.
 		write("busy", 90)
 		time.Sleep(2 * checkpointAge)
 

@@ -57,16 +57,17 @@ func (r *reclaimer) unpinned(g *group) {
 	}
 }
 
-// compacting is called before a compaction of g, which may make it worthwhile to relocate g or an older group. That must
-// not wait for the next full segment, because the log may be idle. The caller holds g.mu until g is compacted.
+// compacting requests a relocation pass if the compaction of g may let one free old segments: g becomes cheaper to copy, and
+// copying an older group frees more. Otherwise the next pass would wait for a full segment, which an idle log never has.
+// The caller holds g.mu, and compacts g afterwards.
 func (r *reclaimer) compacting(g *group) {
 	if r.behind.Load() && (g.pins || r.largeAndStale(g)) {
 		r.look.Store(true)
 	}
 }
 
-// largeAndStale reports whether g has stale entries and is too large to be relocated as a small group. Small groups do not
-// count, because a pass visits every group and there may be thousands. The caller holds g.mu.
+// largeAndStale reports whether g needs a stale segment and exceeds smallBytes. The size condition keeps thousands of small
+// groups from each requesting a pass, which visits all groups. The caller holds g.mu.
 func (r *reclaimer) largeAndStale(g *group) bool {
 	s, oldest := r.space.Load(), g.oldest(r.pinned.Load())
 	return oldest != 0 && oldest < s.staleBelow && g.size() > s.smallBytes()

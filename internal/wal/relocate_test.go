@@ -53,8 +53,8 @@ func TestLargeGroupsDoNotPinTheLog(t *testing.T) {
 	}
 }
 
-// Moving an old group frees little while a large one needs the following segments. Once that one is compacted, the move must not
-// wait for another full segment: the log may be idle, and the old group's replica would drop its entries meanwhile.
+// Group 1 pins the oldest segment, but is not worth relocating while the large group 2 pins the following ones. Compacting
+// group 2 must relocate group 1 without any further write. Otherwise group 1's replica would drop its entries as stale.
 func TestRelocationFollowsCompactionOfALargeGroup(t *testing.T) {
 	l := testLog(t, vfs.NewMem())
 	defer l.Close()

@@ -22,7 +22,7 @@ type space struct {
 
 func (s *space) crowded() bool { return s.used > (s.used+s.free)/crowdedShare }
 
-// smallBytes is how many bytes of small groups one pass relocates.
+// smallBytes is the maximum size of a small group, and the total size of the small groups that one pass relocates.
 func (s *space) smallBytes() int64 { return s.segment / 4 }
 
 // measure reads the disk usage, and publishes the result for Stale and Crowded. Only the writer calls it.

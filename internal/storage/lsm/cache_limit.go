@@ -16,7 +16,7 @@ const (
 // that bypasses the cache, so they would fill it just as their copies need more memtables.
 type cacheLimit struct {
 	mu      sync.Mutex
-	copied  int64  // bytes that large changes have copied since the last end
+	copied  int64  // bytes that large changes have copied; end resets it
 	release func() // nil while the cache has its full size
 	timer   *time.Timer
 }
