@@ -36,6 +36,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/natskv/dial"
 )
 
 // Failover is a connection option that notices a hung server within three seconds, which a lock with the default TTL
@@ -48,7 +49,7 @@ func Failover() nats.Option {
 		o.IgnoreAuthErrorAbort = true // A server may refuse a valid login for a while, as during a password change.
 		// A write to a hung server blocks once the socket's buffer is full, and blocks the pings with it.
 		o.FlusherTimeout, o.ReconnectOnFlusherError = 5*time.Second, true
-		return nil
+		return dial.Install(o)
 	}
 }
 

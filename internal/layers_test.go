@@ -85,7 +85,7 @@ const policy = `
 	auth/operator, broker/routes, monitor/system, auth/callout, auth/revocation, broker/leaf < node;
 	kv, monitor < monitor/console;
 
-	kv < natskv < httpapi < node;
+	kv, natskv/dial < natskv < httpapi < node;
 
 	# Tools.
 	natskv < natskv/lock < cli/kvclient;

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/natskv/dial"
 )
 
 // An attempt to connect runs alone for silentDelay. It gets loginDelay more if its server has sent anything, because a
@@ -117,7 +118,9 @@ type attempt struct {
 // because nats.go's DNS lookups cannot be canceled.
 func (a *attempt) run(opts nats.Options, ended chan<- *attempt) {
 	opts.CustomDialer = a
-	a.conn, a.err = opts.Connect()
+	if a.err = dial.Install(&opts); a.err == nil {
+		a.conn, a.err = opts.Connect()
+	}
 	select {
 	case ended <- a:
 	case <-a.ctx.Done():
