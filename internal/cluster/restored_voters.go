@@ -12,7 +12,7 @@ import (
 // A disk that is restored from before a change of a stream's replicas has voters that no longer exist, or lacks some
 // that do. If the other members have a quorum, they replace its replica. Otherwise the stream is reduced to the member
 // with the most recent log, which continues alone, and the missing replicas are rebuilt from it. See
-// docs/dev/adr/0041-restored-membership.md.
+// docs/dev/adr/0020-rollbacks.md.
 
 // resumeRestored recovers a stream that has no leader because its Raft configuration is older than its assignment.
 func (rp *repairer) resumeRestored(s *Stream) {

@@ -12,7 +12,7 @@ import (
 )
 
 // A client's server proposes the first step of a purge or a delete by filter like any other command. The leader holds back
-// the result, runs a page of further steps with several in flight, and returns one result for them all. See ADR 105.
+// the result, runs a page of further steps with several in flight, and returns one result for them all. See ADR 54.
 
 // pageTime ends a page well before forward.ReplyTimeout and the timeouts of clients.
 const pageTime = time.Second

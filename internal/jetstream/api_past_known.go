@@ -11,7 +11,7 @@ import (
 )
 
 // knownPast decides which part of a bucket's past is known, for one request on one frozen state. Clients only show its
-// answers. See docs/dev/adr/0081-undo-from-the-mistake.md.
+// answers. See docs/dev/adr/0070-undo.md.
 type knownPast struct {
 	stream  *stream.Stream
 	archive *changelog.Archive

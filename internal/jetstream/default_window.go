@@ -10,7 +10,7 @@ import (
 )
 
 // A retention window from the bucket defaults uses space that the program has not planned for, so it gets a size bound.
-// The bound is stored, because it depends on this server and all replicas must agree on it. See ADR 75.
+// The bound is stored, because it depends on this server and all replicas must agree on it. See ADR 33.
 
 const (
 	// A retained revision counts up to twice its stored size if it is audited, and otherwise up to three times.

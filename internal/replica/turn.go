@@ -9,7 +9,7 @@ import (
 )
 
 // A shard serves all of its groups between any two turns, so each replica applies entries only for a short time per turn.
-// The remaining entries are its backlog. The clock decides when an entry is applied, never what it does. See ADR 75.
+// The remaining entries are its backlog. The clock decides when an entry is applied, never what it does. See ADR 54.
 
 const (
 	// applyTimeDefault is the time after which a replica starts no further entry in the same turn.

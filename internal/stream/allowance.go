@@ -12,7 +12,7 @@ import (
 
 // A copied message can be larger than what its origin has checked: it has another bucket's name, and headers that servers
 // add. An origin also stores markers beyond its limit. A copy leaves those bytes out when it applies max_bytes, so it takes
-// whatever an origin with the same limit has taken. Quotas count all bytes (ADR 103).
+// whatever an origin with the same limit has taken. Quotas count all bytes (ADR 28).
 
 // auxAllowance holds the JSON of an allowance.
 const auxAllowance = "allowance"

@@ -14,7 +14,7 @@ import (
 )
 
 // A small command can remove large values. If it cannot stop halfway, the leader estimates those bytes before it proposes
-// the command, and puts fewer such commands into a log entry (ADR 110). No verdict depends on an estimate. Any goroutine
+// the command, and puts fewer such commands into a log entry (ADR 54). No verdict depends on an estimate. Any goroutine
 // may ask for one.
 
 const (

@@ -10,7 +10,7 @@ import (
 )
 
 // A release leaves revisions behind for watchers, and a final release its id for delayed acquires. This file keeps both for
-// a bounded time. See docs/dev/adr/0072-safe-locks.md.
+// a bounded time. See docs/dev/adr/0065-locks-on-the-server.md.
 
 // Replicas must agree on these, so they cannot change without a new kind of command.
 const (

@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Rules gives a backup the state machine's decisions about which messages a stream keeps (ADR 102).
+// Rules gives a backup the state machine's decisions about which messages a stream keeps (ADR 32).
 type Rules struct{ set settings }
 
 // NewRules returns the rules of a configuration.

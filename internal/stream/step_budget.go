@@ -20,7 +20,7 @@ type movedBytes struct {
 	copied uint64 // into the retention window
 }
 
-// stepBudget ends a step of a large removal by the sizes of its values (ADR 110). It is checked between keys, so a step
+// stepBudget ends a step of a large removal by the sizes of its values (ADR 54). It is checked between keys, so a step
 // always completes one. The zero value is never spent.
 type stepBudget struct {
 	a     *apply

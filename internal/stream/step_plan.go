@@ -11,7 +11,7 @@ import (
 // DeletePageKeys is about how many keys one request of a delete by filter visits at most.
 const DeletePageKeys = 8000
 
-// Removal is a leader's record of a purge or a delete by filter that takes several steps (ADR 105).
+// Removal is a leader's record of a purge or a delete by filter that takes several steps (ADR 54).
 //
 // A step starts where the previous one ends. To keep several in flight, Plan predicts those positions, and Record checks
 // them against the results. A wrong prediction costs time, but cannot leave a key behind.

@@ -8,7 +8,7 @@ import (
 )
 
 // StepSizes are the limits that a server puts into the commands of large operations, so that each log entry takes a
-// few milliseconds of CPU time (ADR 99). Apply reads them only from commands, so they can change between releases.
+// few milliseconds of CPU time (ADR 54). Apply reads them only from commands, so they can change between releases.
 type StepSizes struct {
 	Removals uint64 // messages that a purge removes
 	Expiries uint64 // messages that an expiry removes

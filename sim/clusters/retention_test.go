@@ -78,7 +78,7 @@ func (j *judge) mayMissRetained(v *watcher, w *op, later []*op, at time.Time) bo
 }
 
 // mayOmit reports whether an ordinary resume may have left out a value by the given time. The key's newest revision must
-// have expired since the value was written, which also ends the older ones (ADR 101).
+// have expired since the value was written, which also ends the older ones (ADR 53).
 func (j *judge) mayOmit(w *op, later []*op, at time.Time) bool {
 	writes := append([]*op{w}, later...)
 	for i, n := range writes {

@@ -220,7 +220,7 @@ func (o *outsiders) members(bucket string) []int {
 }
 
 // able reports whether a client must be served. A server with a replica must reach all members of a quorum. One without
-// must reach a member of a quorum, and a majority of the members or of the servers; otherwise it moves its clients (ADR 58).
+// must reach a member of a quorum, and a majority of the members or of the servers; otherwise it moves its clients (ADR 67).
 func (o *outsiders) able(l *line) bool {
 	members := o.members(l.bucket)
 	var in []int // some majority

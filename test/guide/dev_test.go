@@ -1,6 +1,7 @@
 package guide
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -18,6 +19,23 @@ func TestIndexListsEveryDecision(t *testing.T) {
 		if name := filepath.Base(record); !strings.Contains(string(index), "("+name+")") {
 			t.Errorf("the index does not list %s", name)
 		}
+	}
+}
+
+// Records are merged as the design changes, so a comment can outlive the number that it cites.
+func TestCitedDecisionsExist(t *testing.T) {
+	citation := regexp.MustCompile(`\bADRs? (\d+)`)
+	found := 0
+	eachFile(t, func(path, text string) {
+		for _, m := range citation.FindAllStringSubmatch(text, -1) {
+			found++
+			if records, _ := filepath.Glob(fmt.Sprintf("../../docs/dev/adr/%04s-*.md", m[1])); len(records) != 1 {
+				t.Errorf("%s cites %s; see the former numbers in docs/dev/adr/README.md", path, m[0])
+			}
+		}
+	}, ".go", ".md")
+	if found < 50 {
+		t.Errorf("only %d citations were found", found)
 	}
 }
 

@@ -1,5 +1,5 @@
 // Package apply takes each version of an export to its service: check, install, reload, revert and report. A machine
-// without I/O decides the steps, and a loop carries them out. See ADRs 93 and 106.
+// without I/O decides the steps, and a loop carries them out. See ADR 93.
 package apply
 
 import (

@@ -7,7 +7,7 @@ import (
 )
 
 // verdict says whether a watch follows the bucket, or else why it keeps its file. Keys that clients delete may leave the
-// file empty. Keys that are lost, or were never there, may not. See ADR 77.
+// file empty. Keys that are lost, or were never there, may not. See ADR 63.
 type verdict int
 
 const (

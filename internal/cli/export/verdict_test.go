@@ -6,7 +6,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
-// The first five groups are the rows of the table in ADR 77.
+// The first five groups are the rows of the table in ADR 63.
 func TestVerdict(t *testing.T) {
 	missing := func(cause kvclient.Cause, inFile bool) []missingKey {
 		return []missingKey{{name: "a", cause: kvclient.Deleted}, {name: "b", cause: cause, inFile: inFile}}

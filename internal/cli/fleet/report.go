@@ -1,6 +1,6 @@
 // Package fleet tells which hosts have applied a change. On each host, a Reporter stores the latest outcome of an export
 // in a bucket: permanently, and on a lease while the export watches. A Rollout compares those reports with the keys.
-// See ADRs 90 and 94.
+// See ADR 90.
 package fleet
 
 import (

@@ -63,7 +63,7 @@ func (m *pastModel) open() *natskv.Bucket {
 func (m *pastModel) last() uint64 { return uint64(len(m.writes) - 1) }
 
 // before returns the acceptable states before a revision and its transaction. A purge erases the headers that mark a
-// transaction. If all members that the window must still have are purged, they may count as separate writes (ADR 76).
+// transaction. If all members that the window must still have are purged, they may count as separate writes (ADR 70).
 func (m *pastModel) before(revision uint64) []liveKeys {
 	w := m.writes[revision]
 	if w.first == revision {

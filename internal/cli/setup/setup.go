@@ -2,7 +2,7 @@
 //
 // A run first computes every file in memory, so bad input writes nothing. Keys and passwords are created once. The other
 // files are derived from them and from the cluster's description, and are replaced only if the operator has not edited
-// them. See docs/dev/adr/0062-generated-clusters.md and 0071-changing-a-generated-cluster.md.
+// them. See docs/dev/adr/0062-generated-clusters.md.
 package setup
 
 import (

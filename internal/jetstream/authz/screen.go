@@ -21,7 +21,7 @@ const apiAudit = "$JS.EVENT.ADVISORY.API"
 
 // Shows reports whether a user with grants may receive a message that its subscription matched. Grants decide on a
 // bucket's data, and the subject permissions on everything else. Consumers and snapshots are checked on every message,
-// because the grants may have changed since they began. See ADR 57.
+// because the grants may have changed since they began. See ADR 46.
 func (g Guard) Shows(to broker.Recipient, m *broker.Msg) bool {
 	by := clientIn(to.Client, to.Client.Account(), g.Domain)
 	if name, ok := deliveredBy(m.Reply); ok {

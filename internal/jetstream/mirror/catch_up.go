@@ -15,7 +15,7 @@ import (
 
 // A full copy cannot replay its origin's changes, because the deletes that would make room follow the write that it has
 // refused. It therefore lists the origin when that has changed. If the result fits, it copies only the revisions that it would
-// still hold afterwards, and the markers of its own keys (ADR 103).
+// still hold afterwards, and the markers of its own keys (ADR 28).
 
 const (
 	catchUpPauseMin = time.Second

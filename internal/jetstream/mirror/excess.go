@@ -13,7 +13,7 @@ import (
 
 // A copy's allowance lets it exceed max_bytes, which is all that it has reserved. If its limit is below its origin's, it
 // pauses before that excess takes another bucket's reservation. The copier decides that, because the sizes of other
-// buckets are not part of the stream's replicated state (ADR 112).
+// buckets are not part of the stream's replicated state (ADR 28).
 
 var errReserved = api.ErrStoreFailed.With("maximum bytes exceeded, and " + api.CopyWouldTakeReserved)
 

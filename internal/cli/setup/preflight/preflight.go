@@ -1,5 +1,5 @@
 // Package preflight checks on a host whether the files of `cleat init` can be installed there. install.sh runs it as root,
-// before it changes anything. See docs/dev/adr/0078-checking-before-installing.md.
+// before it changes anything. See docs/dev/adr/0062-generated-clusters.md.
 package preflight
 
 import (

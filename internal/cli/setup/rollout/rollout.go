@@ -1,5 +1,5 @@
 // Package rollout implements apply.sh, which installs the directory of `cleat init` on the hosts. It checks all of them
-// first, and then runs install.sh on one at a time. See docs/dev/adr/0078-checking-before-installing.md.
+// first, and then runs install.sh on one at a time. See docs/dev/adr/0062-generated-clusters.md.
 package rollout
 
 import (
