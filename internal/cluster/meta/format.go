@@ -100,7 +100,7 @@ const (
 	FormatRemovalBytes = 17 // removal steps are bounded in bytes, and can give up their undo values on a full disk
 )
 
-// FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
+// FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. CHANGELOG.md
 // lists the format of each release.
 const FormatHeld = 6
 
