@@ -20,7 +20,7 @@ type Claim struct {
 // Close lets the export of another key take the directory over.
 func (c *Claim) Close() {
 	if c.held != nil {
-		c.held.Close()
+		closeLocked(c.held)
 		c.held = nil
 	}
 }

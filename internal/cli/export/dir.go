@@ -53,7 +53,7 @@ func (f File) replaceTree(tree archive.Tree) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer lock.Close()
+	defer closeLocked(lock)
 	if err := os.RemoveAll(d.candidate); err != nil {
 		return false, err
 	}
@@ -72,7 +72,7 @@ func (f File) replaceTree(tree archive.Tree) (changed bool, err error) {
 	return err == nil, err
 }
 
-// lock waits for other exports of the directory, and excludes them until the returned file is closed.
+// lock waits for other exports of the directory, and excludes them until closeLocked.
 func (d directory) lock() (*os.File, error) {
 	if _, err := os.Lstat(d.state); err != nil {
 		if _, _, err := d.inspect(); err != nil { // A refused directory gets no state.

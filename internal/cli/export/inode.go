@@ -37,7 +37,7 @@ func (f File) replaceKeepingInode(c *Content) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer file.Close()
+	defer closeLocked(file)
 	same, err := c.matches(file)
 	if err != nil {
 		return false, err
@@ -74,7 +74,7 @@ func (f File) openLocked() (*os.File, error) {
 		if locked && hasItsName(file) {
 			return file, nil
 		}
-		file.Close()
+		closeLocked(file)
 	}
 	return nil, fmt.Errorf("cannot write %s: another export has locked it for %v", f.Path, lockWaitMax)
 }
@@ -103,6 +103,7 @@ func (f File) rewriteParked(file *os.File, old, data func(io.Writer) error) erro
 		return classify(err)
 	}
 	defer discard(standIn)
+	defer closeLocked(standIn)
 	tryLock(standIn)                  // No other export knows it yet.
 	_ = copyAttributes(standIn, path) // The file itself keeps them.
 	if err := cmp.Or(copyAccess(standIn, path, info), standIn.Chmod(info.Mode().Perm())); err != nil {
@@ -133,7 +134,7 @@ func (f File) rewriteParked(file *os.File, old, data func(io.Writer) error) erro
 
 // unpark completes the work of an export that ended while the inode was parked. It closes the inode.
 func unpark(inode *os.File, path string, data func(io.Writer) error) error {
-	defer inode.Close()
+	defer closeLocked(inode)
 	tryLock(inode) // The stand-in's lock has kept other exports away.
 	if err := setContent(inode, data); err != nil {
 		return writeError(path, err)

@@ -11,6 +11,8 @@ import (
 
 func tryLock(*os.File) bool { return true }
 
+func closeLocked(file *os.File) { file.Close() }
+
 func parkedName(string, *os.File) (string, error) { return "", errors.ErrUnsupported }
 
 func openParked(*os.File) *os.File { return nil }

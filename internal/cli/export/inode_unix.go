@@ -14,7 +14,7 @@ import (
 // lockedByte is the range that exports lock. It tells their locks from those of other programs.
 const lockedByte = math.MaxInt32 - 1
 
-// tryLock locks a file until it is closed. It returns false only if another export holds the lock. Other programs'
+// tryLock locks a file until closeLocked. It returns false only if another export holds the lock. Other programs'
 // locks are ignored, because a script may hold one while it runs the export.
 func tryLock(file *os.File) bool {
 	lock := unix.Flock_t{Type: unix.F_WRLCK, Start: lockedByte, Len: 1}
@@ -23,6 +23,13 @@ func tryLock(file *os.File) bool {
 	}
 	err := unix.FcntlFlock(file.Fd(), getLock, &lock)
 	return err != nil || lock.Type != unix.F_UNLCK && lock.Start != lockedByte
+}
+
+// closeLocked unlocks a file and closes it. Closing is not enough on Linux: a child that is being started shares the
+// descriptor, and so the lock, until its exec.
+func closeLocked(file *os.File) {
+	_ = unix.FcntlFlock(file.Fd(), setLock, &unix.Flock_t{Type: unix.F_UNLCK, Start: lockedByte, Len: 1}) // There may be no lock.
+	file.Close()
 }
 
 // parkedName returns where the inode of path is while a stand-in replaces it. The name derives from the stand-in, so

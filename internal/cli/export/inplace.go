@@ -136,7 +136,7 @@ func (f File) withMerger(fn func(merger) error) error {
 	if err != nil {
 		return err
 	}
-	defer lock.Close()
+	defer closeLocked(lock)
 	if m.previousKey, err = m.claim(); err != nil {
 		return err
 	}

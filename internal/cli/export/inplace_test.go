@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -429,5 +430,46 @@ func TestFingerprintCoversOnlyTheExportsFiles(t *testing.T) {
 	if want := []string{file.Path}; !slices.Equal(installed.Changed(s.Fingerprint(c)), want) ||
 		!slices.Equal(single.Changed(file.Fingerprint(&Content{})), want) {
 		t.Error("a deleted file goes unnoticed")
+	}
+}
+
+// A child that is being started has a copy of every descriptor until its exec.
+func TestLocksEndDespiteCopiedDescriptors(t *testing.T) {
+	for _, inPlace := range []bool{false, true} {
+		t.Run(fmt.Sprint("in place ", inPlace), func(t *testing.T) {
+			s := newSite(t)
+			s.Dir, s.InPlace, s.Claim = true, inPlace, &Claim{Key: "b.k"}
+			var locked []string
+			s.Before = func() error {
+				links, err := filepath.Glob("/proc/self/fd/*")
+				for _, link := range links {
+					target, _ := os.Readlink(link) // That of the listing is closed.
+					if name := filepath.Base(target); name != lockFile && name != claimFile || !strings.HasPrefix(target, filepath.Dir(s.Path)) {
+						continue
+					}
+					fd, err := strconv.Atoi(filepath.Base(link))
+					s.must(err)
+					fd, err = syscall.Dup(fd)
+					s.must(err)
+					t.Cleanup(func() { s.must(syscall.Close(fd)) })
+					locked = append(locked, target)
+				}
+				return err
+			}
+			_, err := s.Replace(parseTree("a=1"))
+			s.must(err)
+			s.Claim.Close()
+			if len(locked) == 0 {
+				t.Fatal("the export held no lock")
+			}
+			for _, path := range locked {
+				f, err := os.OpenFile(path, os.O_RDWR, 0)
+				s.must(err)
+				if !tryLock(f) {
+					t.Errorf("%s is still locked", path)
+				}
+				closeLocked(f)
+			}
+		})
 	}
 }
