@@ -116,6 +116,6 @@ func withoutReserved(key string) string {
 func IsNested(data []byte, format Format) bool {
 	f, err := Read(data, Options{Format: format, Nested: true, Lenient: true, Document: 1})
 	return err == nil && (f.root.Kind == kindList || slices.ContainsFunc(f.root.Items, func(n *node) bool {
-		return n.isContainer() && (len(n.Items) == 0 || n.Items[0].Name != base64Field)
+		return n.isContainer() && (len(n.Items) == 0 || n.Items[0].Name != base64Field || n.Items[0].Kind == kindBoolean)
 	}))
 }

@@ -224,7 +224,8 @@ func (f *File) quoteOfYAML(y *yaml.Node) string {
 }
 
 // isBinary reports whether n is a binary value: a mapping {base64: ...}, which may also set nonstandard_key to true.
+// Without that mark, {base64: true} is an application's own setting.
 func isBinary(n *yaml.Node) bool {
 	return n.Kind == yaml.MappingNode && len(n.Content) >= 2 && n.Content[0].Value == base64Field &&
-		(len(n.Content) == 2 || len(n.Content) == 4 && textField(n, nonstandardField) == "true")
+		(len(n.Content) == 2 && mayBeString(resolve(n.Content[1])) || len(n.Content) == 4 && textField(n, nonstandardField) == "true")
 }

@@ -155,14 +155,15 @@ func (f *File) readConfigMapData(section pair) error {
 	}
 	for _, e := range entries {
 		value := *e.value
-		if value.Tag == "!!null" {
-			value.Value = "" // Kubernetes stores null as the empty value.
-		} else if section.name == "binaryData" {
-			value.Tag = "!!binary"
-		}
-		if value.Kind != yaml.ScalarNode {
+		binary := section.name == "binaryData"
+		if value.Kind != yaml.ScalarNode || binary && !mayBeString(&value) {
 			f.refuse(e.line, "the value of %s must be a string", e.name)
 			continue
+		}
+		if value.Tag == "!!null" {
+			value.Value = "" // Kubernetes stores null as the empty value.
+		} else if binary {
+			value.Tag = "!!binary"
 		}
 		n, err := f.nodeOfYAML(e.name, pair{line: e.line, value: &value}, 0)
 		if err != nil {

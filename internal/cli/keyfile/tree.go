@@ -234,12 +234,21 @@ func textField(n *yaml.Node, name string) string {
 	return ""
 }
 
+// booleanOrNumber matches what YAML 1.2 and JSON read as such. The parser knows more forms, such as 0b11, but the console
+// exports those strings without quotes.
+var booleanOrNumber = regexp.MustCompile(`^(true|True|TRUE|false|False|FALSE|0o[0-7]+|0x[\da-fA-F]+|[-+]?(\.\d+|\d+(\.\d*)?)([eE][-+]?\d+)?)$`)
+
+// mayBeString reports whether n is a scalar, and neither a boolean nor a number.
+func mayBeString(n *yaml.Node) bool {
+	return n.Kind == yaml.ScalarNode && (n.Tag == "" || n.Tag == "!!str" || n.Tag == "!!binary" || !booleanOrNumber.MatchString(n.Value))
+}
+
 // decodeBase64 decodes a scalar and ignores the whitespace that wraps long values. A nil node is the empty value.
 func (f *File) decodeBase64(n *yaml.Node, what string) []byte {
 	if n == nil {
 		return nil
 	}
-	if n.Kind != yaml.ScalarNode || n.Tag == "!!null" {
+	if !mayBeString(n) || n.Tag == "!!null" {
 		f.refuse(n.Line, "%s is not a base64 string", what)
 		return nil
 	}

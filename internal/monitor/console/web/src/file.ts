@@ -51,6 +51,14 @@ function isNull(s: Scalar): boolean {
   return s.tag ? s.tag === tagPrefix + "null" : s.type === "PLAIN" && /^(|~|null|Null|NULL)$/.test(s.source ?? "");
 }
 
+// As booleanOrNumber in internal/cli/keyfile.
+const booleanOrNumber = /^(true|True|TRUE|false|False|FALSE|0o[0-7]+|0x[\da-fA-F]+|[-+]?(\.\d+|\d+(\.\d*)?)([eE][-+]?\d+)?)$/;
+
+function isString(s: Scalar): boolean {
+  const declared = s.tag ? /:(str|binary)$/.test(s.tag) : s.type !== "PLAIN";
+  return declared || !(isNull(s) || booleanOrNumber.test(String(s.value)));
+}
+
 const otherFormats = "For other formats, use cleat kv import.";
 
 export async function parse(text: string): Promise<Map<string, Uint8Array>> {
@@ -81,7 +89,8 @@ export async function parse(text: string): Promise<Map<string, Uint8Array>> {
       }
       base64 = value.value;
     } else if (yaml.isMap(value) && (marked || value.items.length === 1)) {
-      base64 = value.get("base64");
+      const encoded = value.get("base64", true);
+      if (yaml.isScalar(encoded) && isString(encoded)) base64 = encoded.value;
     }
     if (typeof base64 !== "string") throw fail(key, `the value of ${name} is not a string. Quote it, or import a nested file with cleat kv import.`);
     try {
