@@ -412,9 +412,9 @@ step("a key keeps its TTL when it is duplicated, renamed and edited", async () =
   await see(notes, "expires at");
 });
 
-step("the list stays in place when a key is opened", async () => {
+step("the list stays in place when a key is opened, and the bucket's name stays whole", async () => {
   const top = async () => (await notes.getByRole("listbox").boundingBox()).y;
-  for (const width of [1024, 1280]) {
+  for (const width of [1024, 1800, 1280]) {
     await notes.setViewportSize({ width, height: 800 });
     await button(notes, "Close").click();
     await notes.locator("h2.key").waitFor({ state: "detached" });
@@ -422,6 +422,7 @@ step("the list stays in place when a key is opened", async () => {
     await row(notes, "word").click();
     await notes.locator("h2.key").waitFor();
     assert.equal(await top(), before, `at ${width} pixels`);
+    assert.ok(await notes.locator(".keys h1").evaluate((h) => h.scrollWidth <= h.clientWidth), `the name is cut at ${width} pixels`);
   }
 });
 
