@@ -16,6 +16,18 @@ TEST_JOBS   ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) + 1 )))
 RACE        ?= ./cleatkv ./embedded $(addprefix ./internal/,auth broker broker/leaf cluster/forward cluster/peer httpapi jetstream/delivery jetstream/mirror natskv/... node server tenant)
 export CYCLES MIB KEYS BUCKETS SHORT
 
+# Pebble's dependency swiss uses the runtime's internals, and compiles only with the Go releases that it was tested with.
+GO_NEWEST   := go1.27.5
+ifneq ($(filter-out help console,$(or $(MAKECMDGOALS),build)),)
+toolchain   := $(shell GOTOOLCHAIN="$(GOTOOLCHAIN)" scripts/toolchain.sh $(GO_NEWEST))
+ifeq ($(toolchain),$(GO_NEWEST))
+override GOTOOLCHAIN := $(GO_NEWEST)
+export GOTOOLCHAIN
+else ifneq ($(toolchain),)
+$(error $(toolchain))
+endif
+endif
+
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests and "make run" do without it.
 run test test-all lint api race cores platforms fuzz compat upgrade chaos nightly sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
 # With the same build settings, these share their compiled packages. Debug information would add a tenth to the compile time.

@@ -11,6 +11,10 @@ permissions:
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        go: ["1.26.8", "1.27.x"] # The minimum of go.mod, and the series of the Makefile's GO_NEWEST.
     runs-on: ubuntu-latest
     container:
       image: node:20-bookworm # .ci/run installs Debian packages as root.
@@ -23,7 +27,8 @@ jobs:
           fetch-depth: 0 # The linter compares with an earlier commit.
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: ${{ matrix.go }}
+          check-latest: true
       - uses: mamba-org/setup-micromamba@v2 # scripts/deps.sh installs SeaweedFS and Traefik with it.
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

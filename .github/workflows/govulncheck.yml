@@ -18,5 +18,6 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: "1.27.x" # That of the releases.
+          check-latest: true
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./cmd/... ./cleatkv/... ./embedded/...

@@ -23,7 +23,8 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: "1.27.x" # The newest patch has the security fixes of the standard library.
+          check-latest: true
       - name: Take the notes from the changelog
         run: |
           awk -v version="${GITHUB_REF_NAME#v}" '/^## / { on = $2 == version; next } on' CHANGELOG.md >"$RUNNER_TEMP/notes.md"

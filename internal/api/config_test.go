@@ -21,6 +21,11 @@ func normalize(text string) (StreamConfig, *Error) {
 	return c, c.CheckCreate()
 }
 
+// mistypedName returns the error for a number as the name. Its wording is that of the Go release, in nats-server too.
+func mistypedName() string {
+	return json.Unmarshal([]byte(`{"name":5}`), new(StreamConfigRequest)).Error()
+}
+
 // TestRefusedConfigs lists configurations that nats-server 2.15.2 refuses, with its words.
 func TestRefusedConfigs(t *testing.T) {
 	for _, c := range []struct {
@@ -34,7 +39,7 @@ func TestRefusedConfigs(t *testing.T) {
 		{`{"name":"A","retention":5}`, 10025, `invalid JSON: can not unmarshal "5"`},
 		{`{"name":"A",`, 10025, `invalid JSON: unexpected EOF`},
 		{`{"name":"A"} x`, 10025, `invalid JSON: invalid character 'x' looking for beginning of value at offset 14`},
-		{`{"name":5}`, 10025, `invalid JSON: json: cannot unmarshal number into Go struct field StreamConfigRequest.StreamConfig.name of type string`},
+		{`{"name":5}`, 10025, `invalid JSON: ` + mistypedName()},
 		{`{"name":""}`, 10052, `stream name is required and can not contain '.', '*', '>', '\', '/'`},
 		{`{"name":"a*b"}`, 10052, `stream name is required and can not contain '.', '*', '>', '\', '/'`},
 		{`{"name":"` + strings.Repeat("x", 256) + `"}`, 10052, `stream name is too long, maximum allowed is 255`},
