@@ -175,6 +175,9 @@ func (k *kvCommand) addCommand() *cobra.Command {
 			}
 			r.settle(ctx, kv)
 			r.warnOfOriginTTL(ctx, b)
+			for _, warning := range b.valueLimitWarnings(r.Conn.MaxPayload()) {
+				note("warning: " + warning)
+			}
 			r.warnOfMarkerTTL(b, &jetstream.StreamConfig{Name: "KV_" + cfg.Bucket, MaxMsgsPerSubject: int64(b.history), SubjectDeleteMarkerTTL: cfg.LimitMarkerTTL})
 			if err := r.showStatus(ctx, kv); err != nil || b.set.Changed("replicas") {
 				return afterChange(err, args[0], "created")
@@ -230,6 +233,15 @@ func (r *clientRun) warnOfOriginTTL(ctx context.Context, b *bucketFlags) {
 		fmt.Fprintf(cli.Stderr, "cleat: warning: the mirror will serve keys that have expired in %s; to prevent that, give it --ttl %v too\n",
 			b.mirror, c.MaxAge)
 	}
+}
+
+// valueLimitWarnings warns if --max-value-size promises values that the connection cannot carry.
+func (b *bucketFlags) valueLimitWarnings(maxPayload int64) []string {
+	if maxPayload <= 0 || b.maxValueSize <= maxPayload {
+		return nil
+	}
+	return []string{fmt.Sprintf("--max-value-size is %d bytes, but the server refuses a value above its max_payload of %d bytes; "+
+		"to store larger ones, raise max_payload in the configuration of every server", b.maxValueSize, maxPayload)}
 }
 
 // bucketArgs checks the one argument and the flags of add and edit.
@@ -348,6 +360,7 @@ It warns if the change discards data, as a shorter TTL, history or retention win
 			if b.set.Changed("ttl") && (cfg.MaxAge == 0 || cfg.MaxAge > info.Config.MaxAge && info.Config.MaxAge > 0) {
 				preview.Warnings = append(preview.Warnings, r.FixedDeadlineWarnings(ctx, args[0])...)
 			}
+			preview.Warnings = append(preview.Warnings, b.valueLimitWarnings(r.Conn.MaxPayload())...)
 			for _, warning := range preview.Warnings {
 				note("warning: " + warning)
 			}

@@ -173,6 +173,15 @@ func addConfiguration(s *cli.Sections, bucket string, info *bucketInfo) {
 	} else {
 		s.Add("Maximum Age", "unlimited")
 	}
+	switch c.Retention {
+	case jetstream.InterestPolicy:
+		s.Add("Retention Policy", "interest (a value is dropped unless a consumer still has to acknowledge it)")
+	case jetstream.WorkQueuePolicy:
+		s.Add("Retention Policy", "workqueue (a consumer's acknowledgment removes the value)")
+	}
+	if c.Discard == jetstream.DiscardOld {
+		s.Add("Discard Policy", "old (a full bucket drops its oldest revisions, even current values)")
+	}
 	s.Add("JetStream Stream", c.Name)
 	s.Add("Storage", storageName(c))
 	switch c.Metadata[api.MetadataReads] {

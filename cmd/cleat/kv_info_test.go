@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"math"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -82,6 +83,30 @@ Cluster Information:
 `
 	if b.String() != want {
 		t.Errorf("got\n%s\nwant\n%s", b.String(), want)
+	}
+}
+
+func TestInfoShowsOtherPolicies(t *testing.T) {
+	for _, c := range []struct {
+		config       jetstream.StreamConfig
+		record, text string
+	}{
+		{jetstream.StreamConfig{Discard: jetstream.DiscardNew}, "limits new", ""},
+		{jetstream.StreamConfig{Discard: jetstream.DiscardNew, Retention: jetstream.InterestPolicy}, "interest new", "Retention Policy: interest"},
+		{jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy}, "workqueue old", "Retention Policy: workqueue, Discard Policy: old"},
+	} {
+		info := &bucketInfo{StreamInfo: jetstream.StreamInfo{Config: c.config}}
+		s, out := cli.NewSections("Heading"), new(strings.Builder)
+		addConfiguration(s, "B", info)
+		p := cli.NewPrinter(out, cli.Table)
+		s.Render(p, cli.Style{})
+		if err := p.Flush(); err != nil {
+			t.Fatal(err)
+		}
+		text := strings.Join(regexp.MustCompile(`\w+ Policy: \w+`).FindAllString(out.String(), -1), ", ")
+		if r := newInfoRecord("B", info); r.RetentionPolicy+" "+r.DiscardPolicy != c.record || text != c.text {
+			t.Errorf("%s: the record has %s %s, and the text %q", c.record, r.RetentionPolicy, r.DiscardPolicy, text)
+		}
 	}
 }
 

@@ -184,6 +184,8 @@ type infoRecord struct {
 	Markers               *uint64           `json:"markers"`
 	Window                *windowRecord     `json:"retention_window"`
 	Branch                *branchPoint      `json:"branch"`
+	RetentionPolicy       string            `json:"retention_policy"` // limits, interest or workqueue
+	DiscardPolicy         string            `json:"discard_policy"`   // new or old
 }
 
 type placementRecord struct {
@@ -229,7 +231,8 @@ func newInfoRecord(bucket string, info *bucketInfo) infoRecord {
 		TTLSeconds: c.MaxAge.Seconds(), LimitMarkerTTLSeconds: c.SubjectDeleteMarkerTTL.Seconds(),
 		Compressed: c.Compression != jetstream.NoCompression, Stream: c.Name, Storage: engine(c),
 		Replicas: c.Replicas, Metadata: userMetadata(c.Metadata), Sources: []originRecord{}, Window: newWindowRecord(info.Window),
-		Branch: newBranchPoint(info.History),
+		Branch: newBranchPoint(info.History), RetentionPolicy: strings.ToLower(c.Retention.String()),
+		DiscardPolicy: strings.ToLower(strings.TrimPrefix(c.Discard.String(), "Discard")),
 	}
 	if n := info.KeyCounts; n != nil {
 		r.LiveKeys, r.Markers = &n.Live, &n.Markers

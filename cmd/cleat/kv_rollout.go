@@ -137,7 +137,8 @@ type releaseRecord struct {
 }
 
 // putAndWait is put --wait.
-func (o *rolloutFlags) putAndWait(ctx context.Context, r *clientRun, bucket, key string, put func() (written, error)) error {
+func (o *rolloutFlags) putAndWait(ctx context.Context, r *clientRun, bucket, key string, same func(a, b []byte) bool,
+	put func() (written, error)) error {
 	o.Client, o.Bucket, o.Filter = r.Client, bucket, key
 	release, err := o.PrepareRelease(ctx, o.limit)
 	if cli.ExitCode(err) == cli.ExitUnavailable { // The usual hint would call the outcome unknown.
@@ -147,6 +148,7 @@ func (o *rolloutFlags) putAndWait(ctx context.Context, r *clientRun, bucket, key
 		return cli.WithHints(err, "nothing was written")
 	}
 	defer release.Close()
+	release.Same = same
 	w, err := put()
 	if err != nil {
 		return err

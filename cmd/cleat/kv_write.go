@@ -1,11 +1,11 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strconv"
 	"strings"
@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/archive"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 )
@@ -60,11 +61,16 @@ func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo
 	return value, "", err
 }
 
-// readValue reads input that may be endless, such as a device or a pipe.
-func readValue(ctx context.Context, r io.Reader, name string) ([]byte, error) {
+// same reports whether two values of this source have the same content.
+func (v *valueSource) same(a, b []byte) bool {
+	return bytes.Equal(a, b) || v.dir != "" && archive.Same(a, b)
+}
+
+// readValue reads a file, a device or a pipe, up to the largest value that a server can accept.
+func readValue(ctx context.Context, f *os.File, name string) ([]byte, error) {
 	const bytesMax = 64 << 20
-	value, err := cli.ReadAll(ctx, io.LimitReader(r, bytesMax+1))
-	if len(value) > bytesMax {
+	value, err := cli.ReadAtMost(ctx, f, name, bytesMax)
+	if errors.Is(err, cli.ErrInputLimit) {
 		return nil, cli.WithHints(fmt.Errorf("%s exceeds the limit of %d MiB for a value, so nothing was written", name, bytesMax>>20),
 			"keep large files elsewhere, and store their URLs")
 	}
@@ -168,14 +174,14 @@ the write.`,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			put := func(kv *kvclient.Writer, value []byte) (uint64, error) {
 				if ifChanged {
-					return kv.PutIfChanged(ctx, args[1], value)
+					return kv.PutIfChanged(ctx, args[1], value, v.same)
 				}
 				return kv.Put(ctx, args[1], value)
 			}
 			if !rollout.waits {
 				return r.write(ctx, args[0], args[1], &v, argument(args, 2), put)
 			}
-			return rollout.putAndWait(ctx, r, args[0], args[1], func() (written, error) {
+			return rollout.putAndWait(ctx, r, args[0], args[1], v.same, func() (written, error) {
 				return r.storeValue(ctx, args[0], args[1], &v, argument(args, 2), put)
 			})
 		}),
@@ -320,12 +326,15 @@ func (k *kvCommand) purgeCommand() *cobra.Command {
 		Example: `  cleat kv purge CONFIG db.password`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			err := cli.Args("<bucket> <key>")(cmd, args)
-			if len(args) != 1 || !kv.ValidBucket(args[0]) {
+			switch {
+			case len(args) == 0 || !kv.ValidBucket(args[0]):
 				return err
+			case len(args) == 1:
+				return cli.WithHints(err, purgeHints(args[0], ">")...)
+			case err == nil && kv.ValidPattern(args[1]) && !kv.ValidKey(args[1]):
+				return cli.WithHints(cli.Usagef("invalid key: %q: purge takes one key, not a filter", args[1]), purgeHints(args[0], args[1])...)
 			}
-			return cli.WithHints(err, "to delete all keys, and notify their watchers: cleat kv del "+cli.Words(args[0], ">"),
-				"to erase all keys and their history, without notifying watchers: nats stream purge "+kv.StreamName(args[0]),
-				"to delete the bucket itself: cleat kv del "+args[0])
+			return err
 		},
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -336,6 +345,18 @@ func (k *kvCommand) purgeCommand() *cobra.Command {
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "act without confirmation")
 	k.addTTLFlag(cmd, "the TTL of the purge marker")
 	return cmd
+}
+
+// purgeHints names the commands that remove all keys of a filter.
+func purgeHints(bucket, filter string) []string {
+	del, erase := "cleat kv del "+cli.Words(bucket, filter), "nats stream purge "+kv.StreamName(bucket)
+	if filter != ">" {
+		return []string{"to delete these keys, and notify their watchers: " + del,
+			"to erase them and their history, without notifying watchers: " + erase + " --subject " + cli.Words(kv.Subject(bucket, filter))}
+	}
+	return []string{"to delete all keys, and notify their watchers: " + del,
+		"to erase all keys and their history, without notifying watchers: " + erase,
+		"to delete the bucket itself: cleat kv del " + bucket}
 }
 
 // mark asks, then writes a marker over a key.

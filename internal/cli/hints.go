@@ -116,6 +116,16 @@ func hintForFlag(cmd *cobra.Command, err error) string {
 				return "did you mean --" + flag + "?"
 			}
 		}
+	case "retention":
+		if has("retain") {
+			return "to keep earlier values for a time, use --retain 24h; a retention policy is a setting of the bucket's stream, " +
+				"and interest drops every value that no consumer awaits: nats stream edit KV_BUCKET --retention interest"
+		}
+	case "discard":
+		if has("max-bucket-size") {
+			return "a full bucket refuses writes; to drop its oldest revisions instead, even current values, " +
+				"change the policy of its stream: nats stream edit KV_BUCKET --discard old"
+		}
 	case "endpoint", "endpoints", "http-addr":
 		if has("server") {
 			return "name the servers with --server nats://HOST:4222,nats://HOST:4222, or in $NATS_URL"

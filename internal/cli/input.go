@@ -8,7 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/wholefile"
 )
 
-// ErrInputLimit is the cause of ReadInput's refusal of more than streamMax bytes.
+// ErrInputLimit is the cause of a refusal of more bytes than the caller allows.
 var ErrInputLimit = wholefile.ErrLimit
 
 // ReadInput reads a file, or standard input for "-". Anything but a regular file may be endless, so it refuses more than
@@ -31,4 +31,10 @@ func ReadInput(ctx context.Context, file string, streamMax int64) ([]byte, error
 		return nil, Usagef("%s %w of %s for input that is not a regular file", name, ErrInputLimit, Bytes(uint64(streamMax)))
 	}
 	return data, err
+}
+
+// ReadAtMost reads the rest of a file of any kind. It returns ErrInputLimit for more than limit bytes, and also refuses
+// input that does not fit in memory.
+func ReadAtMost(ctx context.Context, f *os.File, name string, limit int64) ([]byte, error) {
+	return readUntilDone(ctx, func() ([]byte, error) { return wholefile.ReadAtMost(f, name, limit) })
 }

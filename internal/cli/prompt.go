@@ -110,11 +110,6 @@ func readLine(ctx context.Context, in *bufio.Reader) (string, error) {
 	return line, nil
 }
 
-// ReadAll reads r to its end, or until ctx ends.
-func ReadAll(ctx context.Context, r io.Reader) ([]byte, error) {
-	return readUntilDone(ctx, func() ([]byte, error) { return io.ReadAll(r) })
-}
-
 func readUntilDone(ctx context.Context, read func() ([]byte, error)) ([]byte, error) {
 	type result struct {
 		data []byte

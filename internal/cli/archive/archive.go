@@ -1,5 +1,5 @@
 // Package archive stores a directory tree in one value, as a gzipped tar. A tree has only names, contents and
-// executable bits, so the same tree gives the same bytes on every host.
+// executable bits, so the same tree gives the same tar on every host. Its compressed bytes depend on the Go release.
 package archive
 
 import (
@@ -152,6 +152,26 @@ func unpack(value []byte) (Tree, error) {
 			return nil, err
 		}
 	}
+}
+
+// Same reports whether two values are archives of the same tree, however they were compressed. A padded archive equals
+// no other, because hosts of 0.9 refuse it.
+func Same(a, b []byte) bool {
+	x, err := Unpack(a)
+	if err != nil {
+		return false
+	}
+	y, err := Unpack(b)
+	return err == nil && maps.EqualFunc(x, y, Entry.Equal) && !padded(a) && !padded(b)
+}
+
+// padded reports whether zeros follow the gzip data of a valid archive.
+func padded(value []byte) bool {
+	r, err := gzip.NewReader(bytes.NewReader(value))
+	if err == nil {
+		_, err = io.CopyN(io.Discard, r, tarBytesMax+1)
+	}
+	return err != io.EOF
 }
 
 // Gzipped reports whether a value starts as an archive does. It is much cheaper than a failed Unpack.

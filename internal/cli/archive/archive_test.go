@@ -139,3 +139,27 @@ func TestUnpackRefusesBadArchives(t *testing.T) {
 		}
 	}
 }
+
+func TestSameIgnoresCompression(t *testing.T) {
+	dir := t.TempDir()
+	shell(t, dir, "mkdir a; seq 999 >a/file")
+	value := packed(t, filepath.Join(dir, "a"))
+	if err := os.WriteFile(filepath.Join(dir, "value"), value, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for script, want := range map[string]bool{
+		"gunzip <value | gzip -1":                             true,
+		"tar -cf - -C a . | gzip":                             true,
+		"cat value; head -c 9 /dev/zero":                      false,
+		"head -c 99 value":                                    false,
+		"gunzip <value":                                       false,
+		"cp -R a b; echo >>b/file; tar -cf - -C b . | gzip":   false,
+		"cp -R a c; chmod +x c/file; tar -cf - -C c . | gzip": false,
+		"cp -R a d; mkdir d/empty; tar -cf - -C d . | gzip":   false,
+	} {
+		other := shell(t, dir, "export COPYFILE_DISABLE=1; "+script) // The tar of macOS would add files for attributes.
+		if Same(value, other) != want || Same(other, value) != want {
+			t.Errorf("%s: Same is not %v", script, want)
+		}
+	}
+}

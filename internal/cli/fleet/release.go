@@ -18,6 +18,8 @@ import (
 
 // Release waits for one value of the key that is its rollout's Filter. Unlike a Rollout, it accepts no other value.
 type Release struct {
+	Same func(a, b []byte) bool // whether two values have the same content; bytes.Equal by default
+
 	rollout *Rollout
 	origin  *natskv.Bucket
 	watcher *natskv.Watcher // sees the writes that the key's history does not keep; nil after an interruption
@@ -77,7 +79,7 @@ func (r *Rollout) prepareRelease(ctx context.Context) (*Release, error) {
 	if err != nil {
 		return nil, kvclient.Explain(err, r.Bucket, r.Filter)
 	}
-	return &Release{rollout: r, origin: origin, watcher: w, before: before, past: map[uint64]bool{}}, nil
+	return &Release{Same: bytes.Equal, rollout: r, origin: origin, watcher: w, before: before, past: map[uint64]bool{}}, nil
 }
 
 // Close ends the watch of the key.
@@ -128,7 +130,7 @@ func (p *Release) hadValue(ctx context.Context, revision uint64) (had bool, err 
 	case p.origin.Retains():
 		var entries []api.PastEntry
 		entries, _, err = p.origin.ReadAt(ctx, key, &api.ReadAtRequest{Revision: &revision})
-		had = len(entries) == 1 && !entries[0].Deleted && !entries[0].Erased && bytes.Equal(entries[0].Value, p.value)
+		had = len(entries) == 1 && !entries[0].Deleted && !entries[0].Erased && p.Same(entries[0].Value, p.value)
 	default:
 		var e *natskv.Entry
 		e, err = p.origin.Revision(ctx, key, revision)
@@ -169,7 +171,7 @@ func (p *Release) checkKey(ctx context.Context) error {
 	return nil
 }
 
-func (p *Release) differs(e *natskv.Entry) bool { return !e.Exists() || !bytes.Equal(e.Value, p.value) }
+func (p *Release) differs(e *natskv.Entry) bool { return !e.Exists() || !p.Same(e.Value, p.value) }
 
 // nextWrite returns the write that follows p.newest, which must exist.
 func (p *Release) nextWrite(ctx context.Context) (e *natskv.Entry, err error) {

@@ -1,7 +1,6 @@
 package kvclient
 
 import (
-	"bytes"
 	"context"
 	"errors"
 
@@ -14,9 +13,9 @@ import (
 // ErrUnchanged means that PutIfChanged has written nothing.
 var ErrUnchanged = errors.New("the key already has this value")
 
-// PutIfChanged is Put, but returns the current revision and ErrUnchanged if the key already has the value. It writes a value
-// that would end with a lease or its own TTL, and one that it cannot compare.
-func (w *Writer) PutIfChanged(ctx context.Context, key string, value []byte) (uint64, error) {
+// PutIfChanged is Put, but returns the current revision and ErrUnchanged if the key already has the value, as same
+// judges it. It writes a value that would end with a lease or its own TTL, and one that it cannot compare.
+func (w *Writer) PutIfChanged(ctx context.Context, key string, value []byte, same func(a, b []byte) bool) (uint64, error) {
 	if !kv.ValidKey(key) {
 		return 0, jetstream.ErrInvalidKey
 	}
@@ -31,7 +30,7 @@ func (w *Writer) PutIfChanged(ctx context.Context, key string, value []byte) (ui
 		w.client.Warn("writing key " + key + " without a comparison, because its current value cannot be read: " + err.Error())
 	case err != nil:
 		return 0, err
-	case current.Exists() && bytes.Equal(current.Value, value) && !newEntry(origin.Name, current).temporary():
+	case current.Exists() && same(current.Value, value) && !newEntry(origin.Name, current).temporary():
 		return current.Revision, ErrUnchanged
 	}
 	return w.Put(ctx, key, value)

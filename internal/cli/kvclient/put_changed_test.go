@@ -1,6 +1,7 @@
 package kvclient_test
 
 import (
+	"bytes"
 	"errors"
 	"testing"
 	"time"
@@ -35,7 +36,7 @@ func TestPutIfChangedIgnoresStaleViews(t *testing.T) {
 		t.Helper()
 		w, err := c.Writable(ctx, bucket)
 		must(nil, err)
-		if _, err := w.PutIfChanged(ctx, "k", []byte("old")); (err == nil) != written || err != nil && !errors.Is(err, kvclient.ErrUnchanged) {
+		if _, err := w.PutIfChanged(ctx, "k", []byte("old"), bytes.Equal); (err == nil) != written || err != nil && !errors.Is(err, kvclient.ErrUnchanged) {
 			t.Errorf("a put to %s: %v", bucket, err)
 		}
 	}

@@ -23,7 +23,7 @@ const uncheckedBytes = 16 << 20
 var (
 	// ErrTooLarge means that the input does not fit in memory.
 	ErrTooLarge = errors.New("is too large")
-	// ErrLimit means that a stream has exceeded the caller's limit.
+	// ErrLimit means that the input has exceeded the caller's limit.
 	ErrLimit = errors.New("exceeds the limit")
 )
 
@@ -68,18 +68,39 @@ func read(path string, copies int64) ([]byte, error) {
 
 // ReadFrom reads the rest of a file. streamMax limits a pipe or a device, unless it is negative.
 func ReadFrom(f *os.File, name string, copies, streamMax int64) ([]byte, error) {
-	info, err := f.Stat()
-	if err != nil || !info.Mode().IsRegular() {
+	size, regular := unread(f)
+	if !regular {
 		return readStream(f, name, streamMax, available())
 	}
-	offset, _ := f.Seek(0, io.SeekCurrent) // Standard input may be partly consumed. A failure returns 0.
-	size := max(0, info.Size()-offset)
 	if err := checkSize(name, size, copies); err != nil {
 		return nil, err
 	}
 	b := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead))
-	_, err = b.ReadFrom(f)
+	_, err := b.ReadFrom(f)
 	return b.Bytes(), err
+}
+
+// ReadAtMost reads the rest of a file of any kind, or returns ErrLimit. It refuses a regular file by its size, but does
+// not rely on that, because a file can grow, and those in /proc have no size.
+func ReadAtMost(f *os.File, name string, limit int64) ([]byte, error) {
+	size, _ := unread(f)
+	if size > limit {
+		return nil, ErrLimit
+	}
+	if err := checkSize(name, size, 2); err != nil { // See readStream.
+		return nil, err
+	}
+	return readStream(f, name, limit, available())
+}
+
+// unread returns the number of remaining bytes in a regular file, and 0 for any other.
+func unread(f *os.File) (size int64, regular bool) {
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return 0, false
+	}
+	offset, _ := f.Seek(0, io.SeekCurrent) // Standard input may be partly consumed. A failure returns 0.
+	return max(0, info.Size()-offset), true
 }
 
 // readStream collects blocks and then joins them, so it needs twice the size of the input.
