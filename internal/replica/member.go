@@ -24,6 +24,9 @@ type Member struct {
 // activeTicks is how long a member counts as active after it was last heard of.
 const activeTicks = 5 * heartbeatTicks
 
+// active reports whether a member that was last heard at the given tick counts as active.
+func (r *Replica) active(heard uint64) bool { return heard != 0 && r.ticks-heard <= activeTicks }
+
 // listMembers asks Raft; only a leader has an answer.
 func (r *Replica) listMembers() []Member {
 	if r.lead != r.cfg.ID {
@@ -37,7 +40,7 @@ func (r *Replica) listMembers() []Member {
 		}
 		all = append(all, Member{
 			ID: id, Match: pr.Match, Learner: typ == raft.ProgressTypeLearner,
-			Active: at != 0 && r.ticks-at <= activeTicks, Snap: pr.State == tracker.StateSnapshot,
+			Active: r.active(at), Snap: pr.State == tracker.StateSnapshot,
 			Silent: r.ticks - at, due: r.commits.older,
 		})
 	})

@@ -271,7 +271,7 @@ func (s *Shard) offered(r *Replica, m *pb.Message, round uint64) {
 }
 
 // agreed records that a follower has accepted the leader's offer to quiesce. The leader quiesces once all voters have
-// accepted.
+// accepted. Status.Members then stays as it is until the leader wakes, so it must list every voter as active.
 func (s *Shard) agreed(r *Replica, member, round uint64) {
 	p := r.flow.to(member)
 	if !r.quiescence.offering || round != r.quiescence.round {
@@ -282,11 +282,14 @@ func (s *Shard) agreed(r *Replica, member, round uint64) {
 		return
 	}
 	for _, id := range r.conf.GetVoters() {
-		if id != r.cfg.ID && !r.flow.to(id).agreed {
+		if id == r.cfg.ID {
+			continue
+		}
+		if p := r.flow.to(id); !p.agreed || !r.active(p.heard) {
 			return
 		}
 	}
-	r.quiescence.quiesced = true
+	r.quiescence.quiesced, r.membersDue = true, true
 }
 
 // considerQuiescing runs on each tick. Once a leader has been idle long enough, it starts to offer quiescence to the

@@ -361,3 +361,57 @@ func TestSoleVoterTicksWhileItWrites(t *testing.T) {
 		t.Errorf("a write that is never synced: %+v", *o)
 	}
 }
+
+// A quiesced leader does not tick, so the member list that it published last must show every follower as current.
+func TestPausedFollowerIsCurrentOnceQuiesced(t *testing.T) {
+	g, leader, follower := quiescedTrio(t)
+	paused := follower.cfg.ID
+	g.dead[paused-1] = true
+	for range 2 * quiesceAfter {
+		g.tick()
+	}
+	if st := leader.Status(); st.CaughtUp(paused) {
+		t.Fatalf("a paused follower is current: %+v", st.Members)
+	}
+	g.dead[paused-1] = false
+	g.lose = func(m *pb.Message) bool { // The first heartbeat that it answers is an offer.
+		_, offer := quiesceRoundOf(m, pb.MsgHeartbeat, quiesceOffer)
+		return m.GetTo() == paused && !offer
+	}
+	leader.shard.Alive(paused)
+	g.until("all quiesce", 200, g.quiesced)
+	if st := leader.Status(); !st.CaughtUp(paused) {
+		t.Errorf("%+v", st.Members)
+	}
+}
+
+// One follower agrees and is not heard again, and the other agrees much later.
+func TestFollowerThatAgreedLongAgoIsCurrentOnceQuiesced(t *testing.T) {
+	g, leader, early := quiescedTrio(t)
+	loseFrom := func(muted func(member uint64) bool) {
+		g.lose = func(m *pb.Message) bool { return m.GetTo() == leader.cfg.ID && muted(m.GetFrom()) }
+	}
+	leader.shard.Call(func() { leader.shard.mark(leader) })
+	loseFrom(func(member uint64) bool { return member != early.cfg.ID })
+	g.tick()
+	g.until("one agrees", 2*quiesceAfter, func() bool { return leader.quiescence.offering && leader.flow.to(early.cfg.ID).agreed })
+	// The other follower answers without agreeing, so the leader keeps its quorum.
+	g.lose = func(m *pb.Message) bool {
+		if m.GetTo() == leader.cfg.ID {
+			m.Context = nil
+		}
+		return m.GetFrom() == early.cfg.ID
+	}
+	for range 2 * activeTicks {
+		g.tick()
+	}
+	loseFrom(func(member uint64) bool { return member == early.cfg.ID })
+	for range 2 * heartbeatTicks {
+		g.tick()
+	}
+	g.lose = nil
+	g.until("all quiesce", 200, g.quiesced)
+	if st := leader.Status(); !st.CaughtUp(early.cfg.ID) {
+		t.Errorf("%+v", st.Members)
+	}
+}
