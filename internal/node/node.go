@@ -26,6 +26,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -77,6 +78,7 @@ type World struct {
 	ListenOn func(address string) (net.Listener, error)
 	peersOn  func(address string) (net.Listener, error) // the same for other servers
 	Dial     func(ctx context.Context, address string) (net.Conn, error)
+	Resolve  func(ctx context.Context, host string) ([]netip.Addr, error) // of routes; if only Dial is set, it resolves names
 
 	// LogKept is how many log entries stay for replicas that are late; 0: as many as suit production. With few, a world
 	// that lives for a minute only has whole states sent, too.

@@ -26,7 +26,7 @@ func (n *node) makeStreams() error {
 	route := routeOptions(c)
 	if route != nil {
 		route.Login = currentLogin(n.cfg.Load)
-		route.ListenOn, route.Dial = n.world.peersOn, n.world.Dial
+		route.ListenOn, route.Dial, route.Resolve = n.world.peersOn, n.world.Dial, n.world.Resolve
 		if c.Cluster.TLS != nil {
 			route.TLS = func() *tls.Config { return n.certificates.Load().peers }
 		}

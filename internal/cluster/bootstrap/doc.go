@@ -35,6 +35,9 @@
 // nobody outside exist only where the configuration has two clusters: if all name all, or all others, each such set is all of
 // them; if all name a seed, each has the seed in it. That holds whatever is lost, late, or started again in whatever order.
 //
+// A host name counts as one route for each address if several servers answer there. names.go has the rules that keep
+// servers from taking such a name for a single server.
+//
 // What it rests on is the disks of the founders. A configuration founds a second cluster only if every founder has lost its
 // disk and none of the other servers can be heard. With a single seed that is one disk, so a cluster of one founder begins only after
 // loneSteps, in which servers that have data call; who names all servers in all routes has no such risk.

@@ -18,7 +18,7 @@ type verdict struct {
 
 // notice is what this server tells of itself.
 func (m *Machine) notice() *Notice {
-	n := &Notice{Missing: slices.Clone(m.facts.Routes.Missing), Unprepared: m.facts.Unprepared}
+	n := &Notice{Missing: slices.Clone(m.facts.Routes.Missing), Assumed: m.facts.Routes.Assumed, Unprepared: m.facts.Unprepared}
 	for _, address := range m.facts.Routes.Shared {
 		n.Missing = append(n.Missing, address+" (which leads to several servers)")
 	}
@@ -110,6 +110,9 @@ func (m *Machine) judge() verdict {
 			return verdict{known: true, why: m.outsider(circle)}
 		}
 	}
+	if why := m.disputed(circle); why != "" {
+		return verdict{why: why}
+	}
 	if len(circle) == 1 {
 		if why, ready := m.lonely(); !ready {
 			return verdict{why: why}
@@ -172,6 +175,9 @@ func (m *Machine) outsider(circle []meta.Server) string {
 
 // lonely reports whether a server whose routes lead to nobody else founds a cluster alone, and if it never does, why.
 func (m *Machine) lonely() (why string, ready bool) {
+	if silent := m.facts.Routes.Silent; len(silent) > 0 {
+		return fmt.Sprintf("no answer yet from %s, which may be another server: start it, or replace the name in cluster.routes with one address for each server", strings.Join(silent, ", ")), false
+	}
 	seed := slices.ContainsFunc(m.facts.Peers, func(p Peer) bool {
 		v := m.view(p.ID)
 		return v != nil && !v.Hearsay && v.names(m.self.ID)

@@ -35,6 +35,10 @@ type Routes struct {
 	Self    bool     // one of them leads back
 	Missing []string // that nobody has answered
 	Shared  []string // that lead to several servers
+
+	// Assumed has the names at which one server answers while other addresses are silent, and Silent those addresses.
+	Assumed map[string]uint64
+	Silent  []string
 }
 
 // Peer is a server that was met.
@@ -73,7 +77,7 @@ type Machine struct {
 	founded bool            // the last thing that happens
 
 	steps   int
-	routed  int // consecutive steps in which all routes were answered
+	routed  int // consecutive steps in which all addresses of all routes were answered
 	facts   Facts
 	own     *Notice
 	notices map[uint64]*Notice
@@ -136,7 +140,8 @@ func (m *Machine) Step(self meta.Server, f Facts) (e Effects) {
 // see takes note of the facts.
 func (m *Machine) see(self meta.Server, f Facts) {
 	m.self, m.facts = self, f
-	if m.routed++; len(f.Routes.Missing) > 0 {
+	m.routed++
+	if len(f.Routes.Missing) > 0 || len(f.Routes.Silent) > 0 {
 		m.routed = 0 // While its own name does not lead to this server, the members cannot reach it either.
 	}
 	slices.SortFunc(m.facts.Peers, func(a, b Peer) int {

@@ -55,6 +55,8 @@ type Notice struct {
 	Missing []string `json:"missing,omitempty"`
 	// Hearsay is set where its own routes name nobody else: Others and Missing are those of the servers that name it.
 	Hearsay bool `json:"hearsay,omitempty"`
+	// Assumed is the sender's Routes.Assumed.
+	Assumed map[string]uint64 `json:"assumed,omitempty"`
 	// Unprepared is the sender's Facts.Unprepared.
 	Unprepared bool `json:"unprepared,omitempty"`
 }

@@ -3,6 +3,7 @@ package bootstrap
 import (
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -21,6 +22,16 @@ type world struct {
 	trace   []string
 	wipes   int // disks that may be lost
 	wiped   int
+
+	// name has the addresses of a host name that is in the routes of all servers, if there is one.
+	name []record
+	side []int // if set, servers can connect only to those with the same value
+}
+
+// record is one address of a host name.
+type record struct {
+	ip     netip.Addr
+	server int // -1: nobody listens there
 }
 
 // server is one place in the configuration, whoever stands there now.
@@ -38,6 +49,8 @@ type server struct {
 	machine *Machine // nil for a member
 	met     map[int]meeting
 	dialled map[int]bool // besides the routes
+	looped  bool         // it has reached itself at its address in the name
+	noLoop  bool         // it cannot, as behind some NATs
 }
 
 // meeting is what a server knows of the last greeting with another one.
@@ -71,6 +84,7 @@ func (w *world) describe(s *server) meta.Server {
 // start starts a server on what its disk has.
 func (w *world) start(s *server) {
 	s.up, s.machine, s.met, s.dialled = true, nil, make(map[int]meeting), make(map[int]bool)
+	s.looped = false
 	if s.cluster == 0 {
 		s.machine = New(w.describe(s), s.held, w.draw)
 	}
@@ -104,8 +118,13 @@ func (w *world) wipe(s *server) {
 // connect lets a server that is up call another one that it knows an address of. Both then know of each other, and the
 // first can send.
 func (w *world) connect(from, to *server) {
+	if w.side != nil && w.side[from.index] != w.side[to.index] {
+		return
+	}
+	from.looped = from.looped || from == to && !from.noLoop
 	_, called := from.met[to.index]
-	calls := slices.Contains(from.routes, to.index) || from.dialled[to.index] || from.cluster != 0 && called
+	named := slices.ContainsFunc(w.name, func(r record) bool { return r.server == to.index })
+	calls := named || slices.Contains(from.routes, to.index) || from.dialled[to.index] || from.cluster != 0 && called
 	if from == to || !from.up || !to.up || !calls || from.met[to.index].linked != 0 && from.met[to.index].id == to.id {
 		return
 	}
@@ -121,15 +140,17 @@ func (w *world) connect(from, to *server) {
 // facts are what the cluster's loop would see.
 func (w *world) facts(s *server) Facts {
 	var f Facts
+	all := func(uint64) bool { return true }
 	for _, r := range s.routes {
-		switch {
-		case r == s.index:
-			f.Routes.Self = true
-		case r >= 0 && s.met[r].linked != 0:
-			f.Routes.Others = append(f.Routes.Others, s.met[r].id)
-		default:
-			f.Routes.Missing = append(f.Routes.Missing, fmt.Sprint(r))
+		f.Routes.Add(s.id, Route{Name: fmt.Sprint(r), Addresses: []Address{{Server: s.answerOf(r, true)}}}, all)
+	}
+	if w.name != nil {
+		route := Route{Name: "name"}
+		for _, i := range w.rng.Perm(len(w.name)) {
+			r := w.name[i]
+			route.Addresses = append(route.Addresses, Address{IP: r.ip, Server: s.answerOf(r.server, s.looped), Local: r.server == s.index})
 		}
+		f.Routes.Add(s.id, route, all)
 	}
 	for i := range w.servers {
 		if m, ok := s.met[i]; ok {
@@ -139,6 +160,17 @@ func (w *world) facts(s *server) Facts {
 		}
 	}
 	return f
+}
+
+// answerOf returns the id that answers s at the address of a server, or 0.
+func (s *server) answerOf(index int, looped bool) uint64 {
+	switch {
+	case index == s.index && looped:
+		return s.id
+	case index >= 0 && s.met[index].linked != 0:
+		return s.met[index].id
+	}
+	return 0
 }
 
 // step is one round of a server's loop.
@@ -280,9 +312,11 @@ func (w *world) storm(events int) {
 }
 
 // settle lets everybody be up and work, and reports whether all have become members.
-func (w *world) settle() bool {
+func (w *world) settle() bool { return w.settleFor(20 * loneSteps) }
+
+func (w *world) settleFor(steps int) bool {
 	w.calm = true
-	for range 20 * loneSteps {
+	for range steps {
 		w.now++
 		done := true
 		for _, a := range w.servers {

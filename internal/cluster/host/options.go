@@ -43,6 +43,7 @@ type Route struct {
 	// The network, see peer.Options; nil: TCP.
 	ListenOn func(address string) (net.Listener, error)
 	Dial     func(ctx context.Context, address string) (net.Conn, error)
+	Resolve  peer.Resolver
 }
 
 // ShownRoute returns the route listener's address with the configured host, or 0.0.0.0 for all interfaces.

@@ -59,7 +59,7 @@ const bootstrapStep = 200 * time.Millisecond
 func NewJoiner(h *host.Host, p *peers.Peers, g MetaGroup, w *Witness, r *Roster) *Joiner {
 	return &Joiner{
 		host: h, peers: p, group: g, witness: w, roster: r, runID: host.RandomID(),
-		foreignRoutes: foreignRoutes{byAddress: make(map[string]foreignCluster)},
+		foreignRoutes: foreignRoutes{byAddress: make(map[routeAddress]foreignCluster)},
 	}
 }
 
@@ -270,22 +270,7 @@ func (w *waitLog) next(line string) (string, bool) {
 // facts returns this server's view of its routes and peers, as input for package bootstrap.
 func (f *Joiner) facts() (seen bootstrap.Facts) {
 	seen.Adrift, seen.Unprepared = f.identityLoss != nil, !f.host.Options.MayBootstrap()
-	targets, refusals := f.peers.Transport.Targets(), f.peers.Transport.Refusals()
-	for _, address := range f.peers.Seeds() {
-		switch ids := targets[address]; {
-		case len(ids) > 1:
-			seen.Routes.Shared = append(seen.Routes.Shared, address)
-		case len(ids) == 0 || ids[0] != f.host.ServerID() && !f.peers.Reachable(ids[0]):
-			if why := refusals[address]; why != "" {
-				address += " (" + why + ")"
-			}
-			seen.Routes.Missing = append(seen.Routes.Missing, address)
-		case ids[0] == f.host.ServerID():
-			seen.Routes.Self = true
-		case !f.peers.LacksJetStream(ids[0]) && !slices.Contains(seen.Routes.Others, ids[0]):
-			seen.Routes.Others = append(seen.Routes.Others, ids[0])
-		}
-	}
+	seen.Routes = f.routes(func(id uint64) bool { return !f.peers.LacksJetStream(id) })
 	for id, g := range f.peers.KnownPeers() { // order: the machine sorts them
 		if !g.MessagesOnly {
 			seen.Peers = append(seen.Peers, bootstrap.Peer{

@@ -2,7 +2,6 @@ package membership
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
@@ -26,8 +25,8 @@ func (f *Joiner) invited(from peer.Hello, g *peers.Greeting) bool {
 
 // isLoneSeed reports whether this server has no route to another server, so that it can only be called.
 func (f *Joiner) isLoneSeed() bool {
-	targets, self := f.peers.Transport.Targets(), []uint64{f.host.ServerID()}
-	return !slices.ContainsFunc(f.peers.Seeds(), func(route string) bool { return !slices.Equal(targets[route], self) })
+	r := f.routes(func(uint64) bool { return true })
+	return len(r.Others)+len(r.Missing)+len(r.Shared)+len(r.Silent) == 0
 }
 
 // introduced reports whether a server was accepted before, or is connected to an accepted one, or is in the cluster of one.

@@ -1,8 +1,11 @@
 package membership
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"net/netip"
+	"slices"
 	"sync"
 
 	"github.com/cleatkv/cleat/internal/cluster/peer"
@@ -18,7 +21,12 @@ var errMisplaced = errors.New("a server whose own data keeps it out of the clust
 // foreignRoutes records the configured routes at which a member of another cluster answered last.
 type foreignRoutes struct {
 	mu        sync.Mutex
-	byAddress map[string]foreignCluster
+	byAddress map[routeAddress]foreignCluster
+}
+
+type routeAddress struct {
+	route string
+	ip    netip.Addr // see peer.Hello.DialedIP
 }
 
 type foreignCluster struct {
@@ -32,14 +40,14 @@ func (f *Joiner) noteRoute(answer peer.Hello, g *peers.Greeting) {
 	if answer.Dialed == "" || !answer.Configured {
 		return
 	}
-	r, ours := &f.foreignRoutes, f.host.Identity().Cluster
+	r, ours, at := &f.foreignRoutes, f.host.Identity().Cluster, routeAddress{answer.Dialed, answer.DialedIP}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if ours == 0 || g.Cluster == 0 || g.Cluster == ours {
-		delete(r.byAddress, answer.Dialed)
+		delete(r.byAddress, at)
 		return
 	}
-	r.byAddress[answer.Dialed] = foreignCluster{g.Cluster, answer.Name, len(memberNames(g))}
+	r.byAddress[at] = foreignCluster{g.Cluster, answer.Name, len(memberNames(g))}
 }
 
 // routedCluster returns the largest other cluster that this server's routes lead to, or the zero value. It ignores the
@@ -48,9 +56,11 @@ func (f *Joiner) routedCluster() (largest foreignCluster) {
 	r, routes := &f.foreignRoutes, f.peers.Seeds()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, address := range routes {
-		other := r.byAddress[address]
-		if _, replaced := f.host.Meta().Former(other.id); !replaced && other.members > largest.members {
+	for at, other := range r.byAddress { // order: the ids and names break ties
+		if _, replaced := f.host.Meta().Former(other.id); replaced || other.members == 0 || !slices.Contains(routes, at.route) {
+			continue
+		}
+		if cmp.Or(cmp.Compare(other.members, largest.members), cmp.Compare(largest.server, other.server), cmp.Compare(largest.id, other.id)) > 0 {
 			largest = other
 		}
 	}

@@ -30,9 +30,9 @@ func (t *Transport) Failures() map[string]Failure {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all := make(map[string]Failure)
-	for address, tg := range t.mu.targets { // order: a map again
-		if tg.failure.Cause != "" {
-			all[address] = tg.failure
+	for e, tg := range t.mu.targets { // order: a map again
+		if !e.ip.IsValid() && tg.failure.Cause != "" {
+			all[e.address] = tg.failure
 		}
 	}
 	return all
@@ -54,11 +54,12 @@ func (t *Transport) recordFailure(tg *target, cause string, answered bool) (due 
 }
 
 // dialFailed records that an address could not be reached. A refused connection to an address that has never answered
-// is not logged, because it is normal while a cluster starts.
+// is not logged, because it is normal while a cluster starts. Neither is any failure at such an address of DialEach, because
+// a server need not listen on all addresses of its name.
 func (t *Transport) dialFailed(tg *target, err error) {
-	expected := errors.Is(err, syscall.ECONNREFUSED) && tg.server.Load() == 0
+	expected := (errors.Is(err, syscall.ECONNREFUSED) || tg.ip.IsValid()) && tg.server.Load() == 0
 	if t.ctx.Err() == nil && t.recordFailure(tg, causeOf(err), false) && !expected {
-		t.opts.Logger.Warn("Cannot connect to peer", "address", tg.address, "error", causeOf(err))
+		t.opts.Logger.Warn("Cannot connect to peer", "address", tg.dialed(), "error", causeOf(err))
 	}
 }
 
@@ -79,7 +80,7 @@ func (t *Transport) handshakeFailed(tg *target, err error) {
 		return
 	}
 	if t.recordFailure(tg, causeOf(err), true) {
-		t.opts.Logger.Warn("Handshake with peer failed", "address", tg.address, "error", causeOf(err))
+		t.opts.Logger.Warn("Handshake with peer failed", "address", tg.dialed(), "error", causeOf(err))
 	}
 }
 
@@ -136,15 +137,4 @@ func causeOf(err error) string {
 		return op.Err.Error()
 	}
 	return err.Error()
-}
-
-// Refusals returns the cause of each failure in which the address answered but the handshake failed.
-func (t *Transport) Refusals() map[string]string {
-	all := make(map[string]string)
-	for address, f := range t.Failures() { // order: a map again
-		if f.Answered {
-			all[address] = f.Cause
-		}
-	}
-	return all
 }

@@ -23,12 +23,12 @@ import (
 // target is an address that we dial for as long as it is wanted. Which server answers there is
 // learned from its greeting.
 type target struct {
-	address string
-	cancel  context.CancelFunc
-	server  atomic.Uint64            // who answered last, 0 if nobody did
-	met     map[uint64]bool          // all who did; under the transport's lock
-	lanes   atomic.Int32             // connections to it that carry a lane
-	hurry   [laneCount]chan struct{} // ends the wait before the next try
+	endpoint
+	cancel context.CancelFunc
+	server atomic.Uint64            // who answered last, 0 if nobody did
+	met    map[uint64]bool          // all who did; under the transport's lock
+	lanes  atomic.Int32             // connections to it that carry a lane
+	hurry  [laneCount]chan struct{} // ends the wait before the next try
 
 	// Guarded by the transport's lock.
 	stranger *stranger // set if a nats-server answered the last attempt
@@ -82,15 +82,20 @@ func (l *link) up() bool {
 func (t *Transport) Dial(address string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.mu.targets[address] != nil || t.ctx.Err() != nil {
+	t.dial(endpoint{address: address})
+}
+
+// dial starts to dial an endpoint, unless that is done already. The caller holds the lock.
+func (t *Transport) dial(e endpoint) {
+	if t.mu.targets[e] != nil || t.ctx.Err() != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(t.ctx)
-	tg := &target{address: address, cancel: cancel, met: make(map[uint64]bool)}
+	tg := &target{endpoint: e, cancel: cancel, met: make(map[uint64]bool)}
 	for lane := range tg.hurry {
 		tg.hurry[lane] = make(chan struct{}, 1)
 	}
-	t.mu.targets[address] = tg
+	t.mu.targets[e] = tg
 	for lane := range laneCount {
 		t.wg.Go(func() { t.keep(ctx, tg, lane) })
 	}
@@ -103,18 +108,25 @@ func (t *Transport) Targets() map[string][]uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all := make(map[string][]uint64, len(t.mu.targets))
-	for address, tg := range t.mu.targets { // order: a map again
-		ids := []uint64{}
-		for id := range tg.met { // order: sorted below
-			l := t.mu.links[id]
-			if tg.met[t.opts.Server] || id == tg.server.Load() || l != nil && l.some() {
-				ids = append(ids, id)
-			}
+	for e, tg := range t.mu.targets { // order: a map again
+		if !e.ip.IsValid() {
+			all[e.address] = t.serversAt(tg)
 		}
-		slices.Sort(ids)
-		all[address] = ids
 	}
 	return all
+}
+
+// serversAt returns the sorted ids that Targets lists for a target. The caller holds the lock.
+func (t *Transport) serversAt(tg *target) []uint64 {
+	ids := []uint64{}
+	for id := range tg.met { // order: sorted below
+		l := t.mu.links[id]
+		if tg.met[t.opts.Server] || id == tg.server.Load() || l != nil && l.some() {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
 }
 
 // answered notes who answers at an address.
@@ -139,17 +151,18 @@ func (t *Transport) Reconnect(server uint64) {
 	}
 }
 
-// DialOnly dials the addresses and stops dialing all others. An address that carries a connection stays until that ends.
+// DialOnly dials the addresses and stops dialing all others, except those of DialEach. An address that carries a
+// connection stays until that ends.
 func (t *Transport) DialOnly(addresses []string) {
 	for _, address := range addresses {
 		t.Dial(address)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for address, tg := range t.mu.targets { // order: each is handled alone
-		if tg.lanes.Load() == 0 && !slices.Contains(addresses, address) {
+	for e, tg := range t.mu.targets { // order: each is handled alone
+		if !e.ip.IsValid() && tg.lanes.Load() == 0 && !slices.Contains(addresses, e.address) {
 			tg.cancel()
-			delete(t.mu.targets, address)
+			delete(t.mu.targets, e)
 		}
 	}
 }
@@ -179,7 +192,7 @@ func (t *Transport) keep(ctx context.Context, tg *target, lane Lane) {
 			t.answered(tg, t.opts.Server)
 			wait = selfAgain
 			if selves++; selves >= selfMax {
-				if _, err := netip.ParseAddrPort(tg.address); err == nil {
+				if _, err := netip.ParseAddrPort(tg.dialed()); err == nil {
 					return
 				}
 				wait = selfNameAgain
@@ -240,7 +253,7 @@ func (t *Transport) greeted(server uint64) {
 
 // connect makes one connection and drives it until it ends.
 func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
-	conn, err := t.opts.Dial(ctx, tg.address)
+	conn, err := t.opts.Dial(ctx, tg.dialed())
 	if err != nil {
 		t.dialFailed(tg, err)
 		return err
@@ -263,7 +276,7 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 	own := t.helloTo(tg.address, lane)
 	if err := writeHello(conn, own); err != nil {
 		if strangerBehindTLS(err) {
-			s := t.ask(ctx, tg.address)
+			s := t.ask(ctx, tg.dialed())
 			t.meet(tg, s)
 			return s
 		}
@@ -281,12 +294,12 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		return err
 	}
 	h.locate(raw)
-	h.Dialed, h.Configured = tg.address, own.Configured
+	h.Dialed, h.DialedIP, h.Configured = tg.address, tg.ip, own.Configured
 	if h.Server == t.opts.Server {
 		return errSelf
 	}
 	if h.Refused != "" {
-		t.warn("Peer refused this server", "server", h.Name, "address", tg.address, "error", h.Refused)
+		t.warn("Peer refused this server", "server", h.Name, "address", tg.dialed(), "error", h.Refused)
 		t.recordFailure(tg, fmt.Sprintf("server %q at this address refuses the connection: %s", h.Name, h.Refused), true)
 		t.handler.Refused(h)
 		return errors.New(h.Refused)

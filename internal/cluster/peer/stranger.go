@@ -80,7 +80,7 @@ func (t *Transport) meet(tg *target, s *stranger) {
 	t.mu.Unlock()
 	t.recordFailure(tg, fmt.Sprintf("this address belongs to %v, which cannot cluster with cleat", s), true)
 	t.warn("Route leads to nats-server, which cannot cluster with cleat; remove the route or run cleat there",
-		"address", tg.address, "server", s.Error())
+		"address", tg.dialed(), "server", s.Error())
 }
 
 // metBy says that a stranger has called, in the log and to him.

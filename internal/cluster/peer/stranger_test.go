@@ -90,7 +90,7 @@ func TestTransportTellsNATSServersApart(t *testing.T) {
 			address := natsServer(t)
 			tr.Dial(address)
 			eventually(t, "who was called is named", func() bool { return log.has(address, "nats-server 2.15.2", "elder") })
-			if s := tr.Refusals()[address]; !strings.Contains(s, "elder") {
+			if s := refusalAt(tr, address); !strings.Contains(s, "elder") {
 				t.Errorf("%s is %q", address, s)
 			}
 

@@ -80,6 +80,8 @@ type Hello struct {
 	Configured bool `json:"configured,omitempty"`
 	// Dialed is the address at which the other server has answered. It is empty if that server has called.
 	Dialed string `json:"-"`
+	// DialedIP is set if Dialed is a host name whose addresses are dialed separately.
+	DialedIP netip.Addr `json:"-"`
 
 	// Near and Far are the hosts of this server and of the other one as the connection has them, which are not told.
 	Near netip.Addr `json:"-"`
@@ -133,6 +135,8 @@ type Options struct {
 	// The network; nil: TCP. An error of ECONNREFUSED says that nobody listens there.
 	ListenOn func(address string) (net.Listener, error)
 	Dial     func(ctx context.Context, address string) (net.Conn, error)
+	// Resolve is used by DialEach. If it is nil, the system's resolver is used with TCP, and names are left to a given Dial.
+	Resolve Resolver
 }
 
 // Transport owns the connections of this server to its peers: one outgoing connection for each lane
@@ -151,10 +155,11 @@ type Transport struct {
 
 	mu struct {
 		sync.Mutex
-		links   map[uint64]*link    // by server id
-		targets map[string]*target  // by address, the addresses we dial
-		inbound map[net.Conn]uint64 // of accepted connections
-		answers map[uint64]int      // connections by which a server can answer this one
+		links   map[uint64]*link     // by server id
+		targets map[endpoint]*target // the addresses we dial
+		lookups map[string]*lookup   // by route
+		inbound map[net.Conn]uint64  // of accepted connections
+		answers map[uint64]int       // connections by which a server can answer this one
 		warned  map[string]time.Time
 
 		inboundFailure Failure // its Since is the time of the latest failure
@@ -163,6 +168,9 @@ type Transport struct {
 
 // Listen opens the transport's listener. Nobody is accepted before Accept.
 func Listen(o Options, h Handler) (*Transport, error) {
+	if o.Dial == nil && o.Resolve == nil {
+		o.Resolve = systemResolver
+	}
 	if o.Dial == nil {
 		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 			return (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
@@ -178,7 +186,8 @@ func Listen(o Options, h Handler) (*Transport, error) {
 	t := &Transport{opts: o, handler: h, ln: ln, started: time.Now()}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.mu.links = make(map[uint64]*link)
-	t.mu.targets = make(map[string]*target)
+	t.mu.targets = make(map[endpoint]*target)
+	t.mu.lookups = make(map[string]*lookup)
 	t.mu.inbound = make(map[net.Conn]uint64)
 	t.mu.answers = make(map[uint64]int)
 	t.mu.warned = make(map[string]time.Time)

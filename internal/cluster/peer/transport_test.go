@@ -216,7 +216,7 @@ func TestTransportRefusesStrangers(t *testing.T) {
 				t.Errorf("told that it was refused by %q", ha.refusedBy)
 			}
 			ha.mu.Unlock()
-			if why := a.Refusals()[b.Addr().String()]; !strings.Contains(why, name) {
+			if why := refusalAt(a, b.Addr().String()); !strings.Contains(why, name) {
 				t.Errorf("refused since %s", why)
 			}
 		})
@@ -234,4 +234,9 @@ func TestOutboxIsBounded(t *testing.T) {
 	if !errors.Is(err, ErrFull) || n > 12 {
 		t.Fatalf("%d frames, %v", n, err)
 	}
+}
+
+func refusalAt(t *Transport, route string) string {
+	addresses, _ := t.Addresses(route)
+	return addresses[0].Refusal
 }

@@ -16,15 +16,15 @@ func (t *Transport) TryTLS(ctx context.Context, server uint64, cfg *tls.Config) 
 	}
 	l := t.linkTo(server)
 	l.mu.Lock()
-	address := l.via.address
+	via := l.via.endpoint
 	l.mu.Unlock()
-	raw, err := t.opts.Dial(ctx, address)
+	raw, err := t.opts.Dial(ctx, via.dialed())
 	if err != nil {
 		return nil
 	}
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
-	host, _, _ := net.SplitHostPort(address)
+	host, _, _ := net.SplitHostPort(via.address)
 	cfg = cfg.Clone()
 	cfg.ServerName = cmp.Or(cfg.ServerName, host)
 	conn := tls.Client(raw, cfg)

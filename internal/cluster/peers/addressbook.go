@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
@@ -21,6 +22,10 @@ const (
 	addressesEvery = 200 * time.Millisecond
 	// redialWindow is how long this server keeps dialing a server that is neither a member nor connected.
 	redialWindow = 10 * time.Second
+
+	// The host names in the routes are resolved this often by an uninitialized server, and by one that misses others.
+	resolveBlankEvery = 500 * time.Millisecond
+	resolveEvery      = 2 * time.Second
 )
 
 // addressBook decides which addresses the transport dials. It learns a server's address from three sources: the
@@ -103,6 +108,7 @@ func (b *addressBook) run() {
 			for _, address := range b.peers.Seeds() { // A reload may have added some.
 				b.peers.Transport.Dial(address)
 			}
+			b.peers.Transport.DialEach(b.peers.Seeds(), resolveBlankEvery)
 			b.dialMessagesOnly() // Package bootstrap decides which other servers an uninitialized one dials.
 			// Share addresses even before this server has joined. It may be the only link between the members, and they
 			// cannot admit it until they have found each other and elected a leader.
@@ -110,8 +116,24 @@ func (b *addressBook) run() {
 			continue
 		}
 		b.peers.Transport.DialOnly(b.wanted(time.Now()))
+		var routes []string
+		if b.searching() {
+			routes = b.peers.Seeds()
+		}
+		b.peers.Transport.DialEach(routes, resolveEvery)
 		b.share()
 	}
+}
+
+// searching reports whether a server may be waiting at any address of a route's name. That includes the only member of a
+// cluster, which must notice if its routes lead to another cluster.
+func (b *addressBook) searching() bool {
+	p, m := b.peers, b.peers.host.Meta()
+	if m == nil {
+		return len(p.StoragePeers()) == 0
+	}
+	members := m.Servers()
+	return len(members) < 2 || slices.ContainsFunc(members, func(s *meta.Server) bool { return !p.IsUp(s.ID) })
 }
 
 func (b *addressBook) dialMessagesOnly() {

@@ -23,7 +23,7 @@ func (p *Peers) Listen(h peer.Handler) (err error) {
 	if p.Transport, err = peer.Listen(peer.Options{
 		Cluster: o.Route.Cluster, Server: p.host.ServerID(), Name: o.Name, Listen: o.Route.Listen,
 		Login: o.Route.Login, TLS: o.Route.TLS, Logger: o.Logger, Routes: p.Seeds,
-		ListenOn: o.Route.ListenOn, Dial: o.Route.Dial,
+		ListenOn: o.Route.ListenOn, Dial: o.Route.Dial, Resolve: o.Route.Resolve,
 	}, h); err != nil {
 		return err
 	}
