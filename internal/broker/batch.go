@@ -19,6 +19,10 @@ type Batch struct {
 	// MayBlock is set if the publishing goroutine serves only one client, so that WorkQueue.Add may block it.
 	MayBlock bool
 
+	// Unpaced is set while a consumer with acknowledgements delivers. Its messages must not wait in a lane, because a client
+	// that drains its subscription expects them all before the next PONG.
+	Unpaced bool
+
 	clients []*Client
 	frames  []*frame
 	depth   int

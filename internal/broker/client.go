@@ -74,6 +74,7 @@ type state struct {
 func (b *Broker) NewClient(id uint64, conn Conn, pendingMax int) *Client {
 	c := &Client{id: id, conn: conn}
 	c.out.limit = pendingMax
+	c.out.pace.conn, _ = conn.(PacedConn)
 	c.state.Store(&state{})
 	return c
 }
@@ -240,6 +241,9 @@ func (c *Client) Unsubscribe(sid string, limit int64) {
 		}
 	}
 	s.Close()
+	if limit <= 0 {
+		c.dropHeld(s)
+	}
 }
 
 func (c *Client) forget(s *Sub) {
@@ -332,7 +336,7 @@ func (c *Client) deliver(d *delivery, s *Sub) bool {
 	if r := st.identity.Permissions.Responses(); r != nil && m.Reply != "" {
 		c.replies.note(m.Reply, r)
 	}
-	k := c.out.begin(wire.MsgSizeMax(m.Subject, s.sid, m.Reply, hdr, data))
+	k := c.beginMessage(d, s, wire.MsgSizeMax(m.Subject, s.sid, m.Reply, hdr, data))
 	if k == nil {
 		if late := c.late.Load(); late != nil {
 			(*late)(m, d.goesFar())
@@ -344,7 +348,7 @@ func (c *Client) deliver(d *delivery, s *Sub) bool {
 	k.b = wire.AppendMsg(k.b, m.Subject, s.sid, m.Reply, hdr, data)
 	c.out.msgs++
 	c.out.sent += int64(len(hdr) + len(data))
-	c.added(len(k.b)-before, d.batch)
+	c.addedMessage(d, s, len(k.b)-before)
 	if last {
 		s.Close()
 	}

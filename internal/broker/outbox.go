@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"slices"
 	"sync"
 )
 
@@ -38,8 +39,8 @@ const (
 // outbox is the bytes that wait for one client's socket.
 type outbox struct {
 	mu    sync.Mutex
-	queue []*chunk // Oldest first.
-	bytes int      // In the queue and in the hands of the writer.
+	queue chunks
+	bytes int // in the queue, in the lanes, and in the hands of the writer
 
 	// busy is set while someone writes: a flush, or the writer goroutine after the socket was
 	// full. It alone takes from the queue, and it goes on until the queue is empty.
@@ -54,6 +55,7 @@ type outbox struct {
 	sent  int64 // Payload bytes, for the statistics.
 
 	charge unreadCharge
+	pace   pacer
 }
 
 // chunk is a piece of output. Small and large ones are pooled; a single message that is larger
@@ -68,11 +70,14 @@ var (
 	largeChunks = sync.Pool{New: func() any { return &chunk{b: make([]byte, 0, chunkLarge)} }}
 )
 
-// room returns a chunk at the end of the queue that takes n more bytes. o.mu is held.
-func (o *outbox) room(n int) *chunk {
-	last := len(o.queue) - 1
-	if last >= 0 && cap(o.queue[last].b)-len(o.queue[last].b) >= n {
-		return o.queue[last]
+// chunks is a queue of output, oldest first.
+type chunks []*chunk
+
+// room returns a chunk at the end of the queue that takes n more bytes.
+func (q *chunks) room(n int) *chunk {
+	last := len(*q) - 1
+	if last >= 0 && cap((*q)[last].b)-len((*q)[last].b) >= n {
+		return (*q)[last]
 	}
 	var k *chunk
 	switch {
@@ -83,16 +88,14 @@ func (o *outbox) room(n int) *chunk {
 	default:
 		k = &chunk{b: make([]byte, 0, n)}
 	}
-	o.queue = append(o.queue, k)
+	*q = append(*q, k)
 	return k
 }
 
-// pop takes the oldest chunk. o.mu is held.
-func (o *outbox) pop() *chunk {
-	k := o.queue[0]
-	n := copy(o.queue, o.queue[1:])
-	o.queue[n] = nil
-	o.queue = o.queue[:n]
+// pop takes the oldest chunk.
+func (q *chunks) pop() *chunk {
+	k := (*q)[0]
+	*q = slices.Delete(*q, 0, 1)
 	return k
 }
 
@@ -114,25 +117,31 @@ func (o *outbox) begin(n int) *chunk {
 		o.mu.Unlock()
 		return nil
 	}
-	return o.room(n)
+	return o.queue.room(n)
 }
 
-// added unlocks the outbox after n bytes were added and puts the client on the batch's list.
+// added unlocks the outbox after n bytes were added to the result of begin.
 func (c *Client) added(n int, b *Batch) {
+	c.out.pace.meter.queued += int64(n)
+	c.grown(n, b)
+}
+
+// grown unlocks the outbox after n bytes were added to its queue or to a lane, and puts the client on the batch's list.
+func (c *Client) grown(n int, b *Batch) {
 	o := &c.out
 	o.bytes += n
 	if b != nil && o.batch != b {
 		o.batch = b
 		b.clients = append(b.clients, c)
 	}
-	if o.bytes > o.limit {
+	if o.bytes-min(o.pace.held, o.limit) > o.limit { // The lanes have a limit of their own; see Client.full.
 		c.drop()
 		c.conn.Abort(true, nil)
 		o.mu.Unlock()
 		return
 	}
 	c.countUnread(0)
-	due := o.bytes > flushAt && !o.busy
+	due := o.bytes-o.pace.held > flushAt && !o.busy
 	o.mu.Unlock()
 	if due {
 		c.flush(nil)
@@ -148,10 +157,13 @@ func (c *Client) drop() {
 	}
 	clear(o.queue)
 	o.queue = nil
+	for l := range o.pace.lanes {
+		o.dropLane(l)
+	}
 	c.countUnread(0)
 }
 
-// flush offers what waits to the socket and returns how much it left over.
+// flush offers the queue to the socket, and returns how many of its bytes are left.
 func (c *Client) flush(b *Batch) (left int) {
 	o := &c.out
 	o.mu.Lock()
@@ -160,11 +172,11 @@ func (c *Client) flush(b *Batch) (left int) {
 		o.batch = nil
 	}
 	if o.busy {
-		return o.bytes
+		return o.bytes - o.pace.held
 	}
 	for len(o.queue) > 0 {
 		o.busy = true
-		k := o.pop()
+		k := o.queue.pop()
 		o.mu.Unlock()
 		n, clear, err := c.conn.Offer(k.b[k.off:])
 		o.mu.Lock()
@@ -182,7 +194,7 @@ func (c *Client) flush(b *Batch) (left int) {
 		if k.off < len(k.b) || !clear {
 			o.held = k // Still busy: the writer takes over.
 			c.conn.StartWriter()
-			return o.bytes
+			return o.bytes - o.pace.held
 		}
 		release(k)
 	}
@@ -224,7 +236,7 @@ func (c *Client) Drain(write func(p []byte) error) {
 			break
 		}
 		if len(o.queue) > 0 {
-			k = o.pop()
+			k = o.queue.pop()
 		}
 	}
 	o.busy = false
@@ -252,6 +264,7 @@ func (c *Client) Finish() {
 		return
 	}
 	c.out.closing = true
+	c.out.emptyLanes()
 	c.out.mu.Unlock()
 	c.flush(nil)
 }

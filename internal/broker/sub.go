@@ -61,6 +61,10 @@ type Sub struct {
 	sent     atomic.Int64 // Messages delivered so far.
 	max      atomic.Int64 // Removed when sent reaches it; 0 means no bound.
 	closed   atomic.Bool
+
+	// Guarded by the client's outbox.mu.
+	lane       *lane // nil unless messages are waiting
+	laneClosed int64 // when its last lane ran empty, in Unix nanoseconds
 }
 
 // Subject is the pattern subscribed to.

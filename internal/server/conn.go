@@ -280,13 +280,24 @@ func (c *conn) Offer(p []byte) (int, bool, error) { return c.sock.offer(p) }
 // Acknowledged implements broker.Conn.
 func (c *conn) Acknowledged() uint64 { return rawio.Acknowledged(c.sock.nc) }
 
+// Unsent implements broker.PacedConn.
+func (c *conn) Unsent() int {
+	if c.kind == auth.WebSocket {
+		return rawio.Unsent(c.ticket.Socket())
+	}
+	return rawio.Unsent(c.sock.nc)
+}
+
+// WriteDeadline implements broker.PacedConn.
+func (c *conn) WriteDeadline() time.Duration { return c.srv.options().WriteDeadline }
+
 // StartWriter implements broker.Conn. The goroutine ends when the output is empty or the socket
 // fails, which the write deadline bounds. The broker starts none for a connection that is dead, so
 // the reader goroutine is still counted by the server when this one is added.
 func (c *conn) StartWriter() {
 	c.srv.running.Go(func() {
 		c.client.Drain(func(p []byte) error {
-			return c.sock.writeAll(p, c.srv.options().WriteDeadline)
+			return c.sock.writeAll(p, c.WriteDeadline())
 		})
 	})
 }

@@ -282,6 +282,9 @@ func (s *Server) forget(c *conn) {
 	s.settle(&info)
 	s.mu.Unlock()
 	s.gone.add(final)
+	if info.Reason == SlowConsumer.String() {
+		s.log().Warn("Slow Consumer disconnected", append(c.who(), "name", info.Name)...)
+	}
 	s.log().Debug("Client connection closed: "+info.Reason, "client", c.String())
 }
 

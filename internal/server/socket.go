@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"crypto/tls"
+	"errors"
 	"net"
 	"os"
 	"sync"
@@ -288,7 +289,7 @@ func (s *socket) tryWrite(fd uintptr) (done bool) {
 	return true
 }
 
-// writeAll writes everything, waiting for the socket up to the deadline.
+// writeAll writes everything. It fails if the socket takes nothing for the duration of the deadline.
 func (s *socket) writeAll(p []byte, deadline time.Duration) error {
 	if secure := s.tls.Load(); secure != nil {
 		if len(p) > 0 {
@@ -299,13 +300,35 @@ func (s *socket) writeAll(p []byte, deadline time.Duration) error {
 		p = s.sealed.take()
 		defer s.sealed.putBack(p, len(p))
 	}
+	for len(p) > 0 {
+		n, err := s.writeWithin(p[:min(len(p), writePiece)], deadline)
+		if err != nil {
+			return err
+		}
+		p = p[n:]
+	}
+	return nil
+}
+
+// writePiece is the most that must be written within one deadline, because a WebSocket does not survive a timeout.
+const writePiece = 128 << 10
+
+// writeWithin writes p, or as much of it as the socket takes within the deadline. It fails if that is nothing.
+func (s *socket) writeWithin(p []byte, deadline time.Duration) (int, error) {
 	if err := s.nc.SetWriteDeadline(time.Now().Add(deadline)); err != nil {
-		return err
+		return 0, err
 	}
-	if _, err := s.nc.Write(p); err != nil {
-		return err
+	n, err := s.nc.Write(p)
+	if reset := s.nc.SetWriteDeadline(time.Time{}); reset != nil { // A passed deadline would fail every later offer.
+		return n, cmp.Or(err, reset)
 	}
-	return s.nc.SetWriteDeadline(time.Time{}) // A passed deadline would fail every later offer.
+	if s.raw != nil && errors.Is(err, os.ErrDeadlineExceeded) {
+		// The kernel wakes a writer only when a third of its buffer is free, which can take a slow link longer.
+		if more, _ := s.writeRaw(p[n:]); n+more > 0 {
+			return n + more, nil
+		}
+	}
+	return n, err
 }
 
 // hangUp ends reading and writing at once. The reader goroutine closes the socket: it may be within a read, for whose end Close would wait.

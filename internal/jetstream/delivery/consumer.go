@@ -28,6 +28,7 @@ type Consumer struct {
 	created      int64
 	pushWatcher  bool // unreplicated push consumer without acknowledgements
 	acknowledged bool // its ack policy is not none
+	paced        bool // it is a bucket's watcher; see pace.go
 
 	replicated bool   // its progress is recorded in the stream's log; see journal
 	term       uint64 // the Raft term in which a replicated consumer started; it ends with that term
@@ -67,6 +68,7 @@ type Consumer struct {
 	// The remaining fields belong to the worker that runs the consumer.
 	pause       time.Duration // how long it last waited for a slow client
 	pausedUntil int64
+	roomPause   time.Duration // how long it last waited for room in its client's connection
 }
 
 // Changed implements stream.Observer.
@@ -159,7 +161,11 @@ func (c *Consumer) run(w *worker) (again bool) {
 	case result.expired:
 		c.set.expire(c)
 		return false
+	case result.blocked:
+		c.roomPause = min(max(2*c.roomPause, pauseMin), pauseMax)
+		c.set.sched.wakeAt(c, now+int64(c.roomPause))
 	case result.more || t.Bytes() > turnBytesMax/4:
+		c.roomPause = 0
 		if c.backOff(w, now) {
 			return false
 		}
@@ -205,6 +211,7 @@ func (c *Consumer) SettledInfo() *api.ConsumerInfo {
 // turnResult is the outcome of one Consumer.run, apart from the messages to send.
 type turnResult struct {
 	more     bool  // the turn was full
+	blocked  bool  // its client's connection has no room for the pending messages
 	expired  bool  // the inactive threshold has passed
 	askFlow  bool  // the first flow control request is among the messages
 	deadline int64 // when the next turn is due at the latest
@@ -234,7 +241,8 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if c.acknowledged {
 		c.limitTracked()
 	}
-	d.more = c.machine.Run(t)
+	t.BytesMax = c.turnBytes()
+	d.more, d.blocked = c.machine.Run(t), t.BytesMax == 0
 	if c.removals != nil {
 		c.removals.Report(c.machine, t)
 	}
@@ -261,6 +269,8 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 // send publishes the output of a turn.
 func (c *Consumer) send(out *broker.Batch, t *consumer.Turn) {
 	var series broker.Series
+	out.Unpaced = c.acknowledged
+	defer func() { out.Unpaced = false }()
 	for i := range t.Out {
 		switch o := &t.Out[i]; {
 		case o.Advisory != nil:

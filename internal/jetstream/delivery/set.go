@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -292,6 +293,7 @@ func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Re
 		return false
 	}
 	c.acknowledged = cfg.AckPolicy != api.AckNone
+	c.paced = !c.acknowledged && strings.HasPrefix(s.group.Name(), "KV_")
 	c.held = true // Until it is added.
 	added := false
 	defer func() {

@@ -270,6 +270,10 @@ func (c *Consumer) run(t *Turn) (more bool) {
 		}
 	}
 	c.peeked, c.next = false, delivery{} // The message would keep the buffer of its whole batch alive.
+	if t.BytesMax == 0 {
+		c.beatBlocked(t)
+		return false
+	}
 	if t.room() {
 		c.source.skipTo(t.Reader.State().LastSeq)
 		c.beat(t)

@@ -13,7 +13,7 @@ func (c *Consumer) skipExpired(r storage.Reader, expired func(*storage.Message) 
 	if f == nil || expired == nil {
 		return
 	}
-	scan, t := *f, Turn{Reader: r, MsgsMax: math.MaxInt}
+	scan, t := *f, Turn{Reader: r, MsgsMax: math.MaxInt, BytesMax: math.MaxInt}
 	var live []uint64
 	for m := new(storage.Message); scan.findHeld(&t, m); scan.cursor.Advance(m.Seq) {
 		if !expired(m) {

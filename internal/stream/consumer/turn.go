@@ -18,7 +18,7 @@ type Turn struct {
 	Interest func(subject, queue string) bool
 	Now      int64 // Unix nanoseconds
 	MsgsMax  int   // messages to deliver at most
-	BytesMax int   // stop after the message that makes it that many bytes
+	BytesMax int   // stop after the message that makes it that many bytes; 0: the client's connection is full
 
 	// MayHold reports whether the consumer's waiting pull requests may take that many bytes in total. nil: no limit.
 	MayHold func(bytes int) bool
@@ -130,10 +130,13 @@ func (t *Turn) readAhead(r storage.Reader, c *Cursor) {
 		_ = s.Scan(c.filters, c.next, want, func(m *storage.Message) bool {
 			t.ahead = append(t.ahead, *m)
 			bytes += len(m.Data)
-			return len(t.ahead) < want && bytes < aheadBytes
+			return len(t.ahead) < want && bytes < t.aheadBytes()
 		})
 	}
 }
+
+// aheadBytes bounds the bytes that are read ahead, because the end of the turn discards them.
+func (t *Turn) aheadBytes() int { return min(aheadBytes, max(t.BytesMax-t.bytes, 1)) }
 
 // readPlanned loads those of the sequences that are in the stream.
 func (t *Turn) readPlanned(r storage.Reader, plan []uint64) {
@@ -143,7 +146,7 @@ func (t *Turn) readPlanned(r storage.Reader, plan []uint64) {
 		_ = l.LoadBatch(plan, func(m *storage.Message) bool {
 			t.ahead = append(t.ahead, *m)
 			bytes += len(m.Data)
-			return bytes < aheadBytes
+			return bytes < t.aheadBytes()
 		})
 		return
 	}
@@ -152,7 +155,7 @@ func (t *Turn) readPlanned(r storage.Reader, plan []uint64) {
 		if errors.Is(err, storage.ErrNotFound) {
 			continue
 		}
-		if err != nil || bytes >= aheadBytes {
+		if err != nil || bytes >= t.aheadBytes() {
 			return
 		}
 		t.ahead = append(t.ahead, m)

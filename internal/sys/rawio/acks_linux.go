@@ -20,3 +20,9 @@ func acknowledged(fd uintptr) uint64 {
 	}
 	return info.Bytes_acked
 }
+
+// unsent returns the bytes in the socket's queue that have not been sent, or 0 if it is not a TCP socket.
+func unsent(fd uintptr) int {
+	n, _ := unix.IoctlGetUint32(int(fd), unix.SIOCOUTQNSD)
+	return int(n)
+}

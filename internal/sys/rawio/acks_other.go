@@ -6,3 +6,5 @@ package rawio
 func delayAcks(uintptr) {}
 
 func acknowledged(uintptr) uint64 { return 0 }
+
+func unsent(uintptr) int { return 0 }

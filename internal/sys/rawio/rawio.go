@@ -64,13 +64,20 @@ func Wrap(nc net.Conn) *Conn {
 
 // Acknowledged returns how many bytes the peer of a TCP connection has acknowledged, or 0 if that is unknown. It does not
 // block, and may be called during a read or write.
-func Acknowledged(nc net.Conn) (bytes uint64) {
+func Acknowledged(nc net.Conn) uint64 { return inspect(nc, acknowledged) }
+
+// Unsent returns how many bytes a TCP connection has taken but not sent, or 0 if that is unknown. It does not block, and
+// may be called during a read or write.
+func Unsent(nc net.Conn) int { return inspect(nc, unsent) }
+
+// inspect returns a property of a connection's socket, or the zero value if it has none or is closed.
+func inspect[T any](nc net.Conn, property func(fd uintptr) T) (value T) {
 	if sc, ok := nc.(syscall.Conn); ok {
 		if raw, err := sc.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { bytes = acknowledged(fd) }) // It fails only on a closed socket.
+			_ = raw.Control(func(fd uintptr) { value = property(fd) }) // It fails only on a closed socket.
 		}
 	}
-	return bytes
+	return value
 }
 
 // Read waits for data, up to the deadline, and reads some.

@@ -1,0 +1,140 @@
+package broker
+
+import (
+	"math"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// The lanes of a connection are bounded by making watchers wait: a local one asks Account.Room before each turn. One on
+// another server does too, and that server learns of a full connection through a subscription to PausePrefix.
+
+// PausePrefix, followed by the subject of a client's subscription, asks the other servers to deliver no more to it. Older
+// servers ignore such a subscription.
+const PausePrefix = "$JS.PAUSE."
+
+const (
+	// refillMin is the least amount that a watcher may keep in the lanes, so that they do not run dry between its turns.
+	refillMin = 256 << 10
+
+	// shareBytes is the turn of a watcher whose lane is empty while others have filled theirs.
+	shareBytes = 16 << 10
+)
+
+// Room returns how many bytes a watcher may deliver to a subject or Address now. If that is 0, it must ask again later.
+// ahead is how many bytes it would like to keep waiting beyond those that the link needs. The limit of the connection
+// applies in any case. Subscriptions that span many inboxes belong to observers, and hold back no watcher.
+func (a *Account) Room(to string, ahead int) int {
+	room := math.MaxInt
+	if a.broker.congestion.Load() == 0 {
+		return room
+	}
+	subj, reach := SplitAddress(to)
+	remote := false
+	a.eachPlain(subj, func(s *Sub) {
+		if !reach.includes(s) {
+			return
+		}
+		for s.shadowOf != nil {
+			s = s.shadowOf
+		}
+		remote = remote || s.remote != nil
+		if s.client != nil && !s.broad() {
+			room = min(room, s.client.room(s, ahead))
+		}
+	})
+	if remote {
+		a.eachPlain(PausePrefix+subj, func(s *Sub) {
+			if s.pauses() {
+				room = 0
+			}
+		})
+	}
+	return room
+}
+
+// eachPlain calls fn for each subscription that matches the subject and has no queue group.
+func (a *Account) eachPlain(subj string, fn func(*Sub)) {
+	r := matches.Get().(*subject.Result[*Sub])
+	a.subs.Match(subj, r)
+	for _, list := range r.Plain {
+		for _, s := range list {
+			fn(s)
+		}
+	}
+	clear(r.Plain) // The pool must not keep subscriptions alive.
+	clear(r.Groups)
+	matches.Put(r)
+}
+
+// room is Account.Room for one subscription of the client.
+func (c *Client) room(s *Sub, ahead int) int {
+	c.out.mu.Lock()
+	defer c.out.mu.Unlock()
+	p := &c.out.pace
+	switch refill := min(max(2*p.meter.window, refillMin), windowMax); {
+	case p.held < max(refill, ahead) && !c.full(p.held):
+		return math.MaxInt
+	case s.lane == nil && !c.full(p.held/3*2): // Other watchers must not delay a quiet one.
+		return shareBytes
+	}
+	return 0
+}
+
+// full reports whether that many bytes in its lanes are as much as the client may have. Less is allowed while its account
+// is about to exceed its budget, because slow connections would then be closed. c.out.mu is held.
+func (c *Client) full(held int) bool {
+	a, limit := c.Account(), c.out.limit
+	return held >= limit || held >= unreadFree/2 && a.unread.bytes.Load() > (unreadBudgetFactor-1)*int64(limit) && a.hasQuota()
+}
+
+// pauses reports whether the subscription is another server's request to pause the deliveries to one client.
+func (s *Sub) pauses() bool {
+	if s.remote == nil {
+		return false
+	}
+	inbox, ok := strings.CutPrefix(s.subject, PausePrefix)
+	return ok && !(&Sub{subject: inbox}).broad()
+}
+
+// needsPause reports whether the lane's watcher must be paused if the client is full. A quiet one need not.
+func (l *lane) needsPause() bool { return l.remote && !l.paused && l.bytes > shareBytes }
+
+// lanesToPause returns the subscriptions whose remote watchers must now pause. If any are paused, it also reports whether
+// they may continue. c.out.mu is held.
+func (c *Client) lanesToPause(anyPaused bool) (crowded []*Sub, eased bool) {
+	p := &c.out.pace
+	switch {
+	case c.full(p.held):
+		for l := range p.lanes {
+			if l.needsPause() {
+				l.paused, crowded = true, append(crowded, l.sub)
+			}
+		}
+	case anyPaused && !c.full(2*p.held):
+		for l := range p.lanes {
+			l.paused = false
+		}
+		eased = true
+	}
+	return crowded, eased
+}
+
+// pauses maps a client's subscriptions to those that ask the other servers to pause them. Client.pump owns it.
+type pauses map[*Sub]*Sub
+
+func (p pauses) add(subs []*Sub) {
+	for _, s := range subs {
+		if p[s] == nil {
+			p[s] = s.account.SubscribeWide(PausePrefix+s.subject, "", func(*Msg) {})
+		}
+	}
+}
+
+func (p pauses) lift() {
+	for _, pause := range p { // order: each is independent
+		pause.Close()
+	}
+	clear(p)
+}

@@ -1,0 +1,29 @@
+package consumer
+
+// Destination returns the address of the next delivery, or "" if no message is pending or no client has asked for one.
+func (c *Consumer) Destination() string {
+	switch {
+	case c.source.pending() == 0:
+		return ""
+	case !c.IsPull():
+		return c.deliverTo
+	case c.pulls.len() > 0:
+		return c.pulls.list[0].Reply
+	}
+	return ""
+}
+
+// Perishable reports whether any pending message is outside the frozen view of the initial values. Such a message can be
+// gone by the time that a slow client is ready for it.
+func (c *Consumer) Perishable() bool {
+	return c.source.first == nil || c.source.pending() > c.source.first.pending()
+}
+
+// beatBlocked sends a due heartbeat while messages wait for room in the client's connection. Like that of a stalled
+// consumer, it names an open flow control request, so that no client takes itself for current.
+func (c *Consumer) beatBlocked(t *Turn) {
+	if c.cfg.FlowControl && c.bound && c.heartbeat != 0 && c.heartbeat <= t.Now {
+		c.askFlow(t)
+	}
+	c.beat(t)
+}
