@@ -14,7 +14,7 @@ import (
 //	watcher --> lane ---+--> outbox.queue --> socket
 //	everything else ---/
 //
-// A lane holds every message of its subscription, also heartbeats and flow control requests, so their order is kept. See
+// A lane also holds the other messages of its subscription, such as flow control requests, so their order is kept. See
 // room.go for the bounds of the lanes, and ADR 115 for the reasons.
 
 const (
@@ -68,8 +68,14 @@ func (d *delivery) paces() bool {
 	return strings.HasPrefix(d.msg.Reply, AckPrefix) && strings.HasPrefix(d.msg.Subject, "$KV.") && !d.batch.Unpaced
 }
 
+// isHeartbeat reports whether a message is a consumer's idle heartbeat. One that would wait in a lane is dropped. It would
+// arrive among the deliveries, and the JavaScript client ends a listing at the first heartbeat.
+func isHeartbeat(m *Msg) bool {
+	return bytes.HasPrefix(m.Header, []byte("NATS/1.0 100 Idle Heartbeat"))
+}
+
 // beginMessage locks the outbox to add a message of about n bytes, and returns the chunk for it. It returns nil, without
-// the lock, if nothing can be added. Otherwise the caller must call addedMessage.
+// the lock, if the message is dropped. Otherwise the caller must call addedMessage.
 func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunk {
 	o, p := &c.out, &c.out.pace
 	o.mu.Lock()
@@ -81,7 +87,7 @@ func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunk {
 		c.measure(time.Now())
 	}
 	switch {
-	case o.closing:
+	case o.closing, s.lane != nil && isHeartbeat(d.msg):
 		o.mu.Unlock()
 		return nil
 	case s.lane != nil:

@@ -237,6 +237,20 @@ func TestConsumerInfoFollowsADelivery(t *testing.T) {
 	})
 }
 
+func TestNoHeartbeatArrivesAmongDeliveries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := New().Account(GlobalAccount)
+		s := connectSlow(t, a, mbit, "w")
+		beat := func() int { return a.Publish(nil, "_INBOX.w", "", []byte("NATS/1.0 100 Idle Heartbeat\r\n\r\n"), nil) }
+		deliverValues(a, "w", 100, 2000)
+		early := beat()
+		time.Sleep(time.Minute)
+		if late := beat(); early != 0 || late != 1 {
+			t.Errorf("%d heartbeats were sent behind waiting values, and %d after them", early, late)
+		}
+	})
+}
+
 func TestAcknowledgedDeliveriesPrecedeAPong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := New().Account(GlobalAccount)
@@ -404,7 +418,7 @@ func TestSeededPacingKeepsEachSubscriptionInOrder(t *testing.T) {
 					out.Flush()
 					time.Sleep(time.Duration(rng.IntN(1<<rng.IntN(12))) * time.Millisecond)
 					continue
-				case 1: // A heartbeat.
+				case 1: // A status.
 					a.Publish(&out, "_INBOX."+sid, "", nil, data)
 				default:
 					a.Deliver(&out, "_INBOX."+sid, "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, data)

@@ -19,11 +19,18 @@ func (c *Consumer) Perishable() bool {
 	return c.source.first == nil || c.source.pending() > c.source.first.pending()
 }
 
-// beatBlocked sends a due heartbeat while messages wait for room in the client's connection. Like that of a stalled
-// consumer, it names an open flow control request, so that no client takes itself for current.
+// beatBlocked shows that the consumer is alive while its messages wait for room in the client's connection. It sends a flow
+// control request if it can, because the JavaScript client takes a heartbeat for the end of a listing.
 func (c *Consumer) beatBlocked(t *Turn) {
-	if c.cfg.FlowControl && c.bound && c.heartbeat != 0 && c.heartbeat <= t.Now {
-		c.askFlow(t)
+	switch {
+	case !c.cfg.FlowControl:
+		c.beat(t)
+	case c.bound && c.heartbeat != 0 && c.heartbeat <= t.Now:
+		if c.AwaitsFlow() {
+			c.sendFlowRequest(t)
+		} else {
+			c.askFlow(t)
+		}
+		c.putOffHeartbeat(t.Now)
 	}
-	c.beat(t)
 }

@@ -217,6 +217,11 @@ func (c *Consumer) Recount(r storage.Reader) { c.source.replaced(r) }
 // wanted reports whether there is somebody to deliver to.
 func (c *Consumer) wanted() bool { return c.bound || c.pulls.len() > 0 }
 
+// HasClient reports whether a pull request is waiting, or the deliver subject has a subscriber right now.
+func (c *Consumer) HasClient(binds func(subject, queue string) bool) bool {
+	return c.pulls.len() > 0 || !c.IsPull() && binds(c.deliverTo, c.cfg.DeliverGroup)
+}
+
 // Run does what is to be done now: deliver, redeliver, send heartbeats, expire requests. It
 // returns whether it stopped because the turn was full rather than because nothing was left.
 //
@@ -365,6 +370,9 @@ func (c *Consumer) send(d *delivery, to, queue, pin string, t *Turn) int {
 	t.message(o)
 	size := len(o.Subject) + len(o.Reply) + len(o.Header) + len(o.Data)
 	c.limitRate(size, t.Now)
+	if f := c.source.first; f != nil {
+		f.count(size, t.Now)
+	}
 	return size
 }
 

@@ -24,6 +24,7 @@ type first struct {
 	held   storage.Frozen
 	cursor Cursor // reads held, which never changes
 	expiry int64  // when the view is released, in Unix nanoseconds
+	sent   int    // the bytes that were delivered since expiry was set
 
 	// overwritten lists, in order, the initial values that a resumed watcher does not find in held any more. One without
 	// a subject is in held's archive.
@@ -47,10 +48,21 @@ func (f *first) advance(seq uint64) {
 	}
 }
 
-// firstMax is how long a slow client may take to read its initial values from the frozen view of the stream. After
-// that, the view is released and the remaining values come from the current stream. An account's quota can end a view
-// earlier; see Consumer.ExpireFirstView.
-const firstMax = 5 * time.Minute
+// firstMax is how long a slow client may take to read each firstStep bytes of its initial values from the frozen view of
+// the stream. After that, the view is released and the remaining values come from the current stream. An account's quota
+// can end a view earlier; see Consumer.ExpireFirstView.
+const (
+	firstMax  = 5 * time.Minute
+	firstStep = 1 << 20
+)
+
+// count postpones the view's expiry as its client makes progress.
+func (f *first) count(bytes int, now int64) {
+	f.sent += bytes
+	if f.sent >= firstStep {
+		f.sent, f.expiry = 0, now+int64(firstMax)
+	}
+}
 
 // HoldsFirst reports whether an unreplicated consumer must read its initial values from a frozen (point-in-time) view
 // of the stream. A watch of one key need not, because it has only one initial value.

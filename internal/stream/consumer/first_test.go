@@ -112,6 +112,28 @@ func seqOf(t *testing.T, reply string) (seq uint64) {
 	return seq
 }
 
+func TestFirstValuesAreHeldWhileTheClientReads(t *testing.T) {
+	s := newTestStream(t, 1)
+	s.begin()
+	for n := range 10 {
+		s.put(fmt.Sprint("k.", n), string(make([]byte, firstStep)))
+	}
+	s.commit(nil)
+	cfg := api.ConsumerConfig{DeliverPolicy: api.DeliverLastPerSubject, DeliverSubject: "d", MaxDeliver: 1, AckPolicy: api.AckNone}
+	c := New(s.engine, Spec{Stream: "S", Name: "C", Config: cfg, Start: StartOf(s.engine, &cfg), First: s.engine.Freeze()}, nil, 0)
+	defer c.Release()
+	s.begin()
+	s.put("k.6", "w")
+	s.commit(map[observer][]string{consumerObserver{c}: nil})
+	for i := range 11 {
+		turn := Turn{Reader: s.engine, Now: int64(i) * int64(firstMax-1), MsgsMax: 1, BytesMax: 1, Interest: func(string, string) bool { return true }}
+		c.Run(&turn)
+		if seq := seqOf(t, turn.Out[0].Reply); seq != uint64(i+1) {
+			t.Fatalf("delivery %d has revision %d", i+1, seq)
+		}
+	}
+}
+
 // Nothing is held for a client that does not take it.
 func TestFirstValuesAreNotHeldForEver(t *testing.T) {
 	s := newTestStream(t, 1)

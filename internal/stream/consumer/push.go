@@ -165,8 +165,13 @@ func (c *Consumer) askFlow(t *Turn) {
 	f.token++
 	f.reply = "$JS.FC." + c.stream + "." + c.name + "." + strconv.FormatUint(f.token, 36)
 	f.asked, f.askedAt = f.outstanding, t.Now
+	c.sendFlowRequest(t)
+}
+
+// sendFlowRequest sends the open flow control request.
+func (c *Consumer) sendFlowRequest(t *Turn) {
 	t.Out = append(t.Out, Out{
-		To: c.deliverTo, Queue: c.cfg.DeliverGroup, Subject: c.deliverTo, Reply: f.reply,
+		To: c.deliverTo, Queue: c.cfg.DeliverGroup, Subject: c.deliverTo, Reply: c.flow.reply,
 		Header: []byte("NATS/1.0 100 FlowControl Request\r\n\r\n"),
 	})
 }
