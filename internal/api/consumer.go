@@ -142,6 +142,10 @@ type ConsumerNamesResponse struct {
 	Consumers []string `json:"consumers"`
 }
 
+// ListReplicated is a body of CONSUMER.LIST that asks for the first page of the replicated consumers, which leaves out the
+// watchers. It is no JSON object, so nats-server and older versions ignore it instead of refusing it.
+const ListReplicated = `"replicated"`
+
 // ConsumerListResponse answers CONSUMER.LIST.
 type ConsumerListResponse struct {
 	Header

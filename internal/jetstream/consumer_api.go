@@ -106,7 +106,7 @@ func (c consumerCall) listConsumers(p *api.Page, done func(infos []*api.Consumer
 			return
 		}
 	}
-	c.consumersEverywhere(cs, func(infos []*api.ConsumerInfo, missing []string) {
+	c.consumersEverywhere(cs, string(c.body) == api.ListReplicated, func(infos []*api.ConsumerInfo, missing []string) {
 		if c.request.Owner != "" {
 			infos, missing = slices.DeleteFunc(infos, func(i *api.ConsumerInfo) bool { return !c.may(authz.Use, cs, &i.Config) }), nil
 		}

@@ -105,7 +105,7 @@ func (c streamCall) unlessConsumersExceed(cfg *api.StreamConfig, fn func()) {
 		fn()
 		return
 	}
-	consumerCall(c).consumersEverywhere(cs, func(infos []*api.ConsumerInfo, _ []string) {
+	consumerCall(c).consumersEverywhere(cs, false, func(infos []*api.ConsumerInfo, _ []string) {
 		var names []string
 		check := func(one *api.ConsumerConfig) {
 			if limits.InactiveThreshold > 0 && one.InactiveThreshold > limits.InactiveThreshold ||

@@ -214,12 +214,17 @@ func (c consumerCall) unlessRemote(cs *cluster.Stream, name string, fn func(), s
 	})
 }
 
-// consumersEverywhere gives done the consumers of a stream, by name: those of this server and, unless
-// another one asks, of all others. missing are those that nobody who answered delivers for.
-func (c consumerCall) consumersEverywhere(cs *cluster.Stream, done func(infos []*api.ConsumerInfo, missing []string)) {
+// consumersEverywhere calls done with the consumers of a stream, sorted by name: those of this server and, unless another
+// server asks, of all others. missing names the replicated ones that no answering server runs. With replicatedOnly, only
+// older servers report their watchers.
+func (c consumerCall) consumersEverywhere(cs *cluster.Stream, replicatedOnly bool, done func(infos []*api.ConsumerInfo, missing []string)) {
+	list, request := (*delivery.Set).List, []byte(nil)
+	if replicatedOnly {
+		list, request = (*delivery.Set).ListReplicated, []byte(api.ListReplicated)
+	}
 	var infos []*api.ConsumerInfo
 	if set := c.svc.delivery.Of(cs); set != nil {
-		for _, one := range set.List() {
+		for _, one := range list(set) {
 			infos = append(infos, c.stampConsumer(one.Info()))
 		}
 	}
@@ -227,7 +232,7 @@ func (c consumerCall) consumersEverywhere(cs *cluster.Stream, done func(infos []
 		done(infos, nil)
 		return
 	}
-	c.gather(cs, nil, apiPrefix+"CONSUMER.LIST."+cs.Name(), nil, func(all []forward.Outcome) {
+	c.gather(cs, nil, apiPrefix+"CONSUMER.LIST."+cs.Name(), request, func(all []forward.Outcome) {
 		for _, o := range all {
 			var r api.ConsumerListResponse
 			if api.DecodeLenient(o.Body, &r) == nil {

@@ -46,6 +46,17 @@ func (s *Service) Consumers(cs *cluster.Stream) []api.ConsumerInfo {
 	return all
 }
 
+// ConsumerSummary is the part of a consumer's info that is cheap to get.
+type ConsumerSummary = delivery.Summary
+
+// ConsumerSummaries describes a stream's consumers that run on this server; see delivery.Set.Summaries.
+func (s *Service) ConsumerSummaries(cs *cluster.Stream) []ConsumerSummary {
+	if h := s.of(cs); h != nil {
+		return h.consumers.Summaries()
+	}
+	return nil
+}
+
 // NumConsumers returns the number of a stream's consumers that run on this server.
 func (s *Service) NumConsumers(cs *cluster.Stream) int {
 	if h := s.of(cs); h != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/jetstream"
 )
 
 // jszLimit is how many accounts one answer shows when nobody says.
@@ -117,6 +118,7 @@ type StreamDetail struct {
 	Window     *api.WindowInfo       `json:"retention_window,omitempty"`
 	keyCounts  func() *api.KeyCounts // see Stream
 	lockCounts func() api.LockCounts
+	summaries  []jetstream.ConsumerSummary // only with JszQuery.deliveredOnly
 }
 
 // ConsumerDetail is one consumer, its configuration only if asked for.
@@ -331,6 +333,9 @@ func streamDetail(s Stream, q JszQuery) StreamDetail {
 	if q.Digest && s.Digest != nil {
 		sum := s.Digest()
 		d.Digest = &sum
+	}
+	if q.deliveredOnly && s.Summaries != nil {
+		d.summaries = s.Summaries()
 	}
 	if (!q.Consumers && !q.DirectConsumers) || s.Consumers == nil {
 		return d

@@ -252,7 +252,7 @@ func metricName(k string) string {
 
 // collectJetStream emits what /jsz shows of servers, accounts, streams and consumers.
 func (m collector) collectJetStream(out emit) {
-	j := m.Jsz(JszQuery{deliveredOnly: true, Accounts: true, Streams: true, Consumers: true, Config: true, Raft: true})
+	j := m.Jsz(JszQuery{deliveredOnly: true, Accounts: true, Streams: true, Config: true, Raft: true})
 	server := m.serverValues(j)
 	gauge := func(name, help string, v float64) { out("jetstream_server_"+name, help, v, serverLabels, server) }
 	gauge("jetstream_disabled", "1 if JetStream is off", boolean(j.Disabled))
@@ -265,20 +265,22 @@ func (m collector) collectJetStream(out emit) {
 	gauge("total_consumers", "Consumers of those streams", float64(j.Consumers))
 	gauge("total_messages", "Messages stored here", float64(j.Messages))
 	gauge("total_message_bytes", "Bytes stored here", float64(j.Bytes))
-	watching := 0.0
+	watching, limit := 0.0, newWatcherLimit(j.Accounts)
 	for _, a := range j.Accounts {
 		values := with(server, a.Name, a.ID)
 		out("jetstream_account_memory_used", "Memory the account uses, in bytes", float64(a.Memory), accountLabels, values)
 		out("jetstream_account_storage_used", "Disk the account uses, in bytes", float64(a.Storage), accountLabels, values)
 		m.collectAccountLimits(out, a.Name, values)
 		for i := range a.Streams {
-			m.collectStream(out, a.Name, values, &a.Streams[i])
+			m.collectStream(out, a.Name, values, &a.Streams[i], limit)
 			if _, ok := kv.BucketName(a.Streams[i].Name); ok {
-				watching += watchers(a.Streams[i].Consumers)
+				watching += watchers(a.Streams[i].summaries)
 			}
 		}
 	}
 	out("kv_watchers", "Watchers of buckets that this server delivers to", watching, []string{"server_id"}, []string{m.src.ServerID})
+	out("kv_watchers_omitted", "Watchers that have no jetstream_consumer series", float64(limit.omitted), []string{"server_id"},
+		[]string{m.src.ServerID})
 }
 
 func (m collector) serverValues(j *Jsz) []string {
@@ -299,7 +301,7 @@ func (m collector) collectAccountLimits(out emit, name string, values []string) 
 	out("jetstream_account_max_storage", "Disk the account may use, in bytes", float64(a.JetStream.MaxFile), accountLabels, values)
 }
 
-func (m collector) collectStream(out emit, account string, base []string, s *StreamDetail) {
+func (m collector) collectStream(out emit, account string, base []string, s *StreamDetail, limit *watcherLimit) {
 	leader, leads := "", "true"
 	if s.Cluster != nil {
 		leader = s.Cluster.Leader
@@ -327,30 +329,29 @@ func (m collector) collectStream(out emit, account string, base []string, s *Str
 		}
 		gauge("copies_stopped", "Mirror and sources of the stream that have stopped copying", stopped)
 	}
-	for _, c := range s.Consumers {
-		m.collectConsumer(out, values, c)
+	for _, c := range s.summaries {
+		if limit.selects(c) {
+			m.collectConsumer(out, values, c.Consumer.Info())
+		}
 	}
 	if bucket, ok := kv.BucketName(s.Name); ok {
 		values := []string{m.src.ServerID, account, bucket}
 		out("kv_bucket_keys", "Keys of the bucket, deleted ones with a marker included", float64(s.State.NumSubjects), bucketLabels, values)
 		out("kv_bucket_messages", "Revisions kept in the bucket", float64(s.State.Msgs), bucketLabels, values)
 		out("kv_bucket_bytes", "Bytes in the bucket", float64(s.State.Bytes), bucketLabels, values)
-		out("kv_bucket_watchers", "Watchers of the bucket that this server delivers to", watchers(s.Consumers), bucketLabels, values)
+		out("kv_bucket_watchers", "Watchers of the bucket that this server delivers to", watchers(s.summaries), bucketLabels, values)
 		collectBucketAge(out, s, values)
 		collectBucketLocks(out, s, values)
 	}
 }
 
-func (m collector) collectConsumer(out emit, base []string, c ConsumerDetail) {
-	leader, leads, description := "", "true", ""
+func (m collector) collectConsumer(out emit, base []string, c *api.ConsumerInfo) {
+	leader, leads := "", "true"
 	if c.Cluster != nil {
 		leader = c.Cluster.Leader
 		leads = strconv.FormatBool(leader == m.src.ServerName)
 	}
-	if c.Config != nil {
-		description = c.Config.Description
-	}
-	values := with(base, c.Name, leader, leads, description, c.Created.Format(time.RFC3339))
+	values := with(base, c.Name, leader, leads, c.Config.Description, c.Created.Format(time.RFC3339))
 	gauge := func(name, help string, v float64) { out("jetstream_consumer_"+name, help, v, consumerLabels, values) }
 	gauge("delivered_consumer_seq", "Deliveries so far", float64(c.Delivered.Consumer))
 	gauge("delivered_stream_seq", "Sequence of the last message delivered", float64(c.Delivered.Stream))

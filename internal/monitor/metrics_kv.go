@@ -4,6 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/jetstream"
 )
 
 // operations collects what clients do with keys. Its labels have a handful of values each, however
@@ -96,13 +97,11 @@ func collectBucketLocks(out emit, s *StreamDetail, labels []string) {
 		float64(n.Expired), bucketLabels, labels)
 }
 
-// watchers counts the consumers that follow keys for a client: those that nobody acknowledges to and
-// that end with their client. Their state is in no log. One whose client is gone stays for a while, in case it comes back.
-func watchers(all []ConsumerDetail) float64 {
+// watchers counts the watchers that have a client. The others stay for a while, in case their client returns.
+func watchers(all []jetstream.ConsumerSummary) float64 {
 	n := 0
 	for _, c := range all {
-		cfg := c.Config
-		if cfg != nil && cfg.Durable == "" && cfg.AckPolicy == api.AckNone && (c.PushBound || c.NumWaiting > 0) {
+		if c.Active {
 			n++
 		}
 	}

@@ -120,8 +120,16 @@ func (*sample) Streams() []Stream {
 		Consumers: func() []api.ConsumerInfo {
 			return []api.ConsumerInfo{{Stream: "KV_b", Name: "c", Created: started, Config: api.ConsumerConfig{Description: "d"}, NumPending: 3, PushBound: true, Cluster: cluster}}
 		},
+		Summaries: func() []jetstream.ConsumerSummary {
+			info := describes{Stream: "KV_b", Name: "c", Created: started, Config: api.ConsumerConfig{Description: "d"}, NumPending: 3, Cluster: cluster}
+			return []jetstream.ConsumerSummary{{Consumer: &info, Watcher: true, Active: true}}
+		},
 	}}
 }
+
+type describes api.ConsumerInfo
+
+func (d *describes) Info() *api.ConsumerInfo { return (*api.ConsumerInfo)(d) }
 
 func (*sample) Warnings() StorageWarnings { return StorageWarnings{} }
 

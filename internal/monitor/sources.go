@@ -176,6 +176,8 @@ type Stream struct {
 	// Consumers lists its consumers; it is called only when somebody asks.
 	Consumers    func() []api.ConsumerInfo
 	NumConsumers int
+	// Summaries is called for the metrics, instead of Consumers.
+	Summaries func() []jetstream.ConsumerSummary
 	// Followed describes the replicated consumers that another server delivers for; NumFollowed counts them.
 	Followed    func() []api.ConsumerInfo
 	NumFollowed int

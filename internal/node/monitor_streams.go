@@ -174,6 +174,7 @@ func (f streamStats) Streams() []monitor.Stream {
 			LockCounts:   m.Locks().Counts,
 			NumConsumers: info.State.Consumers,
 			Consumers:    func() []api.ConsumerInfo { return f.streams.Consumers(s) },
+			Summaries:    func() []jetstream.ConsumerSummary { return f.streams.ConsumerSummaries(s) },
 			Digest:       func() monitor.ReplicaDigest { return replicaDigest(s.Digest()) },
 		})
 	}

@@ -27,29 +27,39 @@ type position struct {
 
 func (s source) positions(ctx context.Context, info *api.StreamInfo) (*positions, error) {
 	p := &positions{created: info.Created, consumers: map[string]position{}}
-	for offset, total := 0, info.State.Consumers; offset < total && info.Config.Mirror == nil; {
-		var page struct {
-			Total     int        `json:"total"`
-			Consumers []position `json:"consumers"`
-			Missing   []string   `json:"missing"`
-		}
-		if err := s.request(ctx, "CONSUMER.LIST."+info.Config.Name, map[string]int{"offset": offset}, &page); err != nil {
-			return nil, fmt.Errorf("list consumers: %w", err)
-		}
-		if len(page.Missing) > 0 {
-			return nil, fmt.Errorf("consumer %s is unavailable", page.Missing[0])
-		}
-		for _, c := range page.Consumers {
-			if c.Config.Durable != "" {
-				p.consumers[c.Config.Durable] = c
-			}
-		}
-		offset, total = offset+len(page.Consumers), page.Total
-		if len(page.Consumers) == 0 {
-			break
+	if info.State.Consumers == 0 || info.Config.Mirror != nil {
+		return p, nil
+	}
+	// There may be a fleet of watchers, so ask without them first.
+	listed, total, err := s.readPositions(ctx, info.Config.Name, []byte(api.ListReplicated), p)
+	if err != nil || listed == total {
+		return p, err
+	}
+	for offset := 0; offset < total && listed > 0 && err == nil; offset += listed {
+		listed, total, err = s.readPositions(ctx, info.Config.Name, map[string]int{"offset": offset}, p)
+	}
+	return p, err
+}
+
+// readPositions adds the durable consumers on one page of a stream's list to p.
+func (s source) readPositions(ctx context.Context, stream string, request any, p *positions) (listed, total int, err error) {
+	var page struct {
+		Total     int        `json:"total"`
+		Consumers []position `json:"consumers"`
+		Missing   []string   `json:"missing"`
+	}
+	if err := s.request(ctx, "CONSUMER.LIST."+stream, request, &page); err != nil {
+		return 0, 0, fmt.Errorf("list consumers: %w", err)
+	}
+	if len(page.Missing) > 0 {
+		return 0, 0, fmt.Errorf("consumer %s is unavailable", page.Missing[0])
+	}
+	for _, c := range page.Consumers {
+		if c.Config.Durable != "" {
+			p.consumers[c.Config.Durable] = c
 		}
 	}
-	return p, nil
+	return len(page.Consumers), page.Total, nil
 }
 
 // state returns the consumer's state in a stream that ends at revision last. It omits the individual acknowledgements

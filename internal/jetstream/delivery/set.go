@@ -1,8 +1,6 @@
 package delivery
 
 import (
-	"cmp"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -211,11 +209,7 @@ func (s *Set) Get(name string) *Consumer {
 }
 
 // List returns the consumers ordered by name.
-func (s *Set) List() []*Consumer {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.SortedFunc(maps.Values(s.all), func(a, b *Consumer) int { return cmp.Compare(a.name, b.name) })
-}
+func (s *Set) List() []*Consumer { return sortedByName(s.unsorted()) }
 
 // add registers a consumer unless its name is taken.
 func (s *Set) add(c *Consumer) bool {
