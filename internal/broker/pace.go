@@ -130,7 +130,7 @@ func (c *Client) measure(now time.Time) {
 func (c *Client) openLane(s *Sub, remote bool) {
 	p := &c.out.pace
 	s.lane = &lane{sub: s, remote: remote}
-	if s.laneClosed == 0 || time.Duration(time.Now().UnixNano()-s.laneClosed) > laneQuiet {
+	if time.Since(s.laneClosed) > laneQuiet {
 		p.quiet = append(p.quiet, s.lane)
 	} else {
 		p.busy = append(p.busy, s.lane)
@@ -226,7 +226,7 @@ func (o *outbox) serveLanes(now time.Time) (moved bool) {
 		if l.bytes > 0 {
 			p.busy = append(p.busy, l)
 		} else {
-			l.sub.laneClosed = now.UnixNano()
+			l.sub.laneClosed = now
 		}
 	}
 	return moved

@@ -42,7 +42,7 @@ func (s *slowSocket) Offer(p []byte) (int, bool, error) {
 	for rest := p; len(rest) > 0; { // A chunk holds whole messages.
 		line, _, _ := strings.Cut(view(rest), "\r\n")
 		a, size := arrival{text: strings.Clone(line)}, len(line)+2
-		if f := strings.Fields(line); f[0] == "MSG" {
+		if f := strings.Fields(line); strings.HasSuffix(f[0], "MSG") {
 			n, _ := strconv.Atoi(f[len(f)-1])
 			a.sid, a.text = strings.Clone(f[2]), strings.TrimRight(string(rest[size:size+min(n, 16)]), "\x00")
 			size += n + 2
@@ -240,7 +240,7 @@ func TestConsumerInfoFollowsADelivery(t *testing.T) {
 func TestNoHeartbeatArrivesAmongDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := New().Account(GlobalAccount)
-		s := connectSlow(t, a, mbit, "w")
+		connectSlow(t, a, mbit, "w")
 		beat := func() int { return a.Publish(nil, "_INBOX.w", "", []byte("NATS/1.0 100 Idle Heartbeat\r\n\r\n"), nil) }
 		deliverValues(a, "w", 100, 2000)
 		early := beat()

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 )
@@ -63,8 +64,8 @@ type Sub struct {
 	closed   atomic.Bool
 
 	// Guarded by the client's outbox.mu.
-	lane       *lane // nil unless messages are waiting
-	laneClosed int64 // when its last lane ran empty, in Unix nanoseconds
+	lane       *lane     // nil unless messages are waiting
+	laneClosed time.Time // when its last lane ran empty
 }
 
 // Subject is the pattern subscribed to.

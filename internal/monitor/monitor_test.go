@@ -495,9 +495,7 @@ func TestMetrics(t *testing.T) {
 
 // A watcher whose client is gone stays for a while. It does not count.
 func TestWatchersWithoutClients(t *testing.T) {
-	cfg := &api.ConsumerConfig{AckPolicy: api.AckNone, DeliverSubject: "x"}
-	all := []ConsumerDetail{{Config: cfg}, {Config: cfg}}
-	all[0].PushBound = true
+	all := []jetstream.ConsumerSummary{{Watcher: true, Active: true}, {Watcher: true}}
 	if n := watchers(all); n != 1 {
 		t.Errorf("%v watchers", n)
 	}
