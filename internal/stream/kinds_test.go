@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage/memory"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -107,6 +108,32 @@ func TestKindsKeepTheirEncodingAndRules(t *testing.T) {
 		}
 	}
 }
+
+// No verdict depends on these answers, so their lines in the golden file may change. The bucket has one large value, on a lease.
+func TestKindsSayWhatTheyRemove(t *testing.T) {
+	const key, lease, size = "$KV.b.k", "00000000000000ff-10s", StepBytes + 1
+	golden, err := os.ReadFile("testdata/kinds.golden")
+	must(t, err)
+	w := newStepWorld(t, "memory", retainConfig(1, "1h"))
+	w.configure()
+	w.apply(EncodeLeases(KindLeaseGrant, lease), AppendPublish(nil, key, header.Add(nil, api.HeaderLease, lease), make([]byte, size)))
+	purge := &Purge{Filter: key}
+	for _, command := range append(exampleCommands(),
+		EncodeRecordedPurge("w", EncodeKeyPurge(purge, EncodePurge(purge))),
+		withUndoBudget(1, EncodeLeases(KindLeaseExpire, lease)),
+		EncodeExpireSome(0),
+	) {
+		p := &Proposal{Encoded: command}
+		copies, _ := w.s.Copies(p, 0)
+		line := fmt.Sprintf("\n%s urgency=%s displaced=%d copies=%d %+.24q\n",
+			p.Kind(), urgencyNames[p.Urgency()], w.s.Displaced(p)/size, copies/size, command)
+		if !strings.Contains(string(golden), line) {
+			t.Errorf("not in the golden file: %s", line)
+		}
+	}
+}
+
+var urgencyNames = map[Urgency]string{Immediate: "immediate", Deferrable: "deferrable", Refusable: "refusable"}
 
 func TestEveryKindHasARowAnExampleAndDocumentation(t *testing.T) {
 	source, err := os.ReadFile("kinds.go")
