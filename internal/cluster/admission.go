@@ -303,12 +303,8 @@ func (s *Stream) admitContained(p *stream.Proposal) (settle func(result any, err
 func (s *Stream) ProposeIn(term uint64, command []byte, w Waiter) {
 	r := s.rep.Load()
 	inTerm, err := forward.InTerm{Waiter: containedWaiter{w, s.c.opts.Logger}}, ErrUnavailable
-	switch {
-	case r == nil || s.gone.Load() || !s.formatHas(stream.Kind(command[0])):
-	case s.gatesRemovals():
-		err = s.proposeGated(gated{Proposal: stream.Proposal{Encoded: command}, replica: r, term: term, waiter: inTerm}, false)
-	default:
-		err = r.ProposeIn(term, command, inTerm)
+	if r != nil && !s.gone.Load() && s.formatHas(stream.Kind(command[0])) {
+		err = s.offer(gated{Proposal: stream.Proposal{Encoded: command}, replica: r, term: term, waiter: inTerm}, false)
 	}
 	if err != nil {
 		w.Done(nil, ErrUnavailable)

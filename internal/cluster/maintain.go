@@ -39,7 +39,7 @@ func (u *upkeep) maintainLoop() {
 	u.updateQuota(time.Now(), true)
 	for round := range loop.Every(u.c.Ctx, maintainEvery, u.room.Low()) {
 		now := time.Now()
-		wanted := u.removals.wanted.Swap(false)
+		wanted := u.spaceWanted.Swap(false)
 		all := round%maintainAll == 0 || u.room.Tight() || wanted
 		u.updateQuota(now, all)
 		u.beginReclaim(wanted)

@@ -21,7 +21,7 @@ func (u *upkeep) beginReclaim(wanted bool) {
 			removable += m.RemovableBytes() + 1 // An empty bucket may fill up before the next round.
 		}
 	}
-	u.removals.removable.Store(removable)
+	u.removable.Store(removable)
 	u.round.wanted = wanted
 }
 
@@ -45,17 +45,17 @@ func (u *upkeep) reclaim(e storage.Engine) (spent bool, err error) {
 	if !ok || !full {
 		return false, nil
 	}
-	was := u.removals.reclaiming.Swap(true)
+	was := u.reclaiming.Swap(true)
 	space, spent := u.room.MeasureWorkspace()
 	more, err := r.Reclaim(space)
-	u.removals.reclaiming.Store(was || more)
+	u.reclaiming.Store(was || more)
 	u.round.more = u.round.more || more
 	return spent, err
 }
 
 // endReclaim starts the next round immediately if it can free more.
 func (u *upkeep) endReclaim() {
-	u.removals.reclaiming.Store(u.round.more)
+	u.reclaiming.Store(u.round.more)
 	if u.round.more {
 		u.room.Hurry()
 	}

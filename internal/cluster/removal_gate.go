@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +22,7 @@ import (
 const (
 	// A delete waits for space while the previous one was proposed less than spaceWait ago. With pageTime, that stays
 	// below the clients' default timeout. No command waits longer than heldMax.
-	spaceWait = 3 * time.Second
+	spaceWait = quota.SpaceWait
 	heldMax   = forward.ReplyTimeout - time.Second
 	spacePoll = 10 * time.Millisecond
 
@@ -52,6 +53,7 @@ type gated struct {
 	waiter  Waiter
 
 	copies  int64 // bytes for the retention window
+	counted int64 // if not 0, copies is only an upper bound, because the count stopped at this limit
 	ofLock  bool  // a write that releases a client-side lock: it keeps its order, but is never refused
 	arrived time.Time
 }
@@ -69,16 +71,17 @@ func (s *Stream) retainsOnDisk() *stream.Stream {
 
 // gatesRemovals reports whether commands must be proposed with proposeGated. s may be nil.
 func (s *Stream) gatesRemovals() bool {
-	return s != nil && (s.gate.holding.Load() || s.c.upkeep.removals.scarce.Load() && s.retainsOnDisk() != nil && s.leads())
+	return s != nil && (s.gate.holding.Load() || s.c.upkeep.removals.Scarce() && s.retainsOnDisk() != nil && s.leads())
 }
 
 // proposeGated charges a command for the values that it copies into the retention window, and proposes it now or once
 // they fit. The waiter is called only if it returns nil.
 func (s *Stream) proposeGated(c gated, mayWait bool) error {
 	u, g, q := s.c.upkeep, &s.gate, s.diskQuorum()
-	q.majorityOnly = c.isPut()
+	q.MajorityOnly = c.isPut()
 	c.Proposal = c.WithoutUndoBudget() // A former leader may have returned the command.
-	c.copies, c.ofLock = s.copies(&c.Proposal, u.removals.left(q))
+	room := u.removals.Left(q)
+	c.estimate(s, room, max(room.Last, quota.SmallRemovalBytes))
 	if c.Urgency() == stream.Immediate {
 		return s.proposeUrgent(c, q)
 	}
@@ -88,7 +91,7 @@ func (s *Stream) proposeGated(c gated, mayWait bool) error {
 	switch {
 	case len(g.held) == 0 && c.ofLock:
 		return s.proposeUrgent(c, q)
-	case len(g.held) == 0 && (c.copies == 0 || u.removals.take(q, c.copies, false, c.arrived)):
+	case len(g.held) == 0 && (c.copies == 0 || u.removals.Take(q, c.copies, false, c.arrived)):
 		return s.proposeCharged(c)
 	case !mayWait:
 		return ErrNoSpace
@@ -106,18 +109,22 @@ func (s *Stream) proposeGated(c gated, mayWait bool) error {
 	return nil
 }
 
-// copies is stream.Stream.Copies, unless the room is ample. Like routed.reserve, it must not panic.
-func (s *Stream) copies(p *stream.Proposal, room quota.RemovalRoom) (bytes int64, ofLock bool) {
+// estimate counts the command's copies up to limit, unless the room is ample. Like routed.reserve, it must not panic.
+func (c *gated) estimate(s *Stream, room quota.RemovalRoom, limit int64) {
 	defer panics.Contain(s.c.opts.Logger, "admission")
+	c.copies, c.counted = 0, 0
 	if m := s.retainsOnDisk(); m != nil && room != quota.Ample {
-		return m.Copies(p, room.Paced)
+		e := m.Copies(&c.Proposal, room.Paced, limit)
+		c.copies, c.ofLock = e.Bytes, e.OfLock
+		if e.Rough {
+			c.counted = limit
+		}
 	}
-	return 0, false
 }
 
 // proposeUrgent proposes a command that cannot be refused. It gives up the undo values that do not fit.
-func (s *Stream) proposeUrgent(c gated, q diskQuorum) error {
-	if budget := s.c.upkeep.removals.takeUrgent(q, c.copies); budget < c.copies {
+func (s *Stream) proposeUrgent(c gated, q quota.DiskQuorum) error {
+	if budget := s.c.upkeep.removals.TakeUrgent(q, c.copies); budget < c.copies {
 		c.Proposal, c.copies = c.WithUndoBudget(budget), budget
 	}
 	return s.proposeCharged(c)
@@ -132,7 +139,7 @@ func (s *Stream) proposeCharged(c gated) error {
 	}
 	err := c.replica.ProposeFunc(c.term, c.Len(), c.cost, c.AppendTo, c.waiter)
 	if err != nil {
-		space.settle(c.copies, 0)
+		space.Settle(c.copies, 0)
 	}
 	return err
 }
@@ -140,19 +147,19 @@ func (s *Stream) proposeCharged(c gated) error {
 // removalCharge is a Waiter that settles a command's charge.
 type removalCharge struct {
 	Waiter
-	space         *removalSpace
+	space         *quota.RemovalSpace
 	machine       *stream.Stream
 	bytes, before int64
 }
 
 func (w *removalCharge) Done(result any, err error) {
-	w.space.settle(w.bytes, min(w.bytes, w.machine.CopiedBytes()-w.before))
+	w.space.Settle(w.bytes, min(w.bytes, w.machine.CopiedBytes()-w.before))
 	w.Waiter.Done(result, err)
 }
 
 // Unwrap implements forward.Wrapper. It cancels the charge, because the command was not proposed.
 func (w *removalCharge) Unwrap() Waiter {
-	w.space.settle(w.bytes, 0)
+	w.space.Settle(w.bytes, 0)
 	return w.Waiter
 }
 
@@ -160,6 +167,7 @@ func (w *removalCharge) Unwrap() Waiter {
 func (s *Stream) releaseHeld() {
 	defer env{s.c}.TurnEnd()
 	for g, empty := &s.gate, false; !empty; {
+		s.recountFirstHeld()
 		g.mu.Lock()
 		c := g.held[0]
 		waits, err := s.tryHeld(c, time.Now())
@@ -184,10 +192,27 @@ func (s *Stream) releaseHeld() {
 	}
 }
 
+// recountFirstHeld replaces a rough estimate once the command may fit. It reads values, so it does not hold the lock.
+func (s *Stream) recountFirstHeld() {
+	g := &s.gate
+	g.mu.Lock()
+	c := g.held[0]
+	g.mu.Unlock()
+	if c.counted == 0 {
+		return
+	}
+	if room := s.c.upkeep.removals.Left(s.diskQuorum()); room.Last > c.counted {
+		c.estimate(s, room, math.MaxInt64)
+		g.mu.Lock()
+		g.held[0] = c
+		g.mu.Unlock()
+	}
+}
+
 // tryHeld proposes the first held command, unless it waits or is refused. The caller holds the gate's lock.
 func (s *Stream) tryHeld(c gated, now time.Time) (waits bool, err error) {
 	g, q := &s.gate, s.diskQuorum()
-	q.majorityOnly = c.isPut() || now.Sub(c.arrived) >= spaceWait
+	q.MajorityOnly = c.isPut() || now.Sub(c.arrived) >= spaceWait
 	overdue := now.Sub(g.moved) >= spaceWait || now.Sub(c.arrived) >= heldMax
 	switch {
 	case s.c.Ctx.Err() != nil || s.gone.Load() || !s.leads():
@@ -197,7 +222,7 @@ func (s *Stream) tryHeld(c gated, now time.Time) (waits bool, err error) {
 		return false, s.proposeCharged(c)
 	case c.ofLock:
 		return false, s.proposeUrgent(c, q)
-	case s.c.upkeep.removals.take(q, c.copies, now.Sub(g.moved) >= spaceWait && c.Urgency() == stream.Refusable, now):
+	case s.c.upkeep.removals.Take(q, c.copies, now.Sub(g.moved) >= spaceWait && c.Urgency() == stream.Refusable, now):
 		g.moved = now
 		return false, s.proposeCharged(c)
 	case !overdue:
@@ -218,17 +243,17 @@ func (s *Stream) errNoUndoSpace() *api.Error {
 
 // awaitSpace asks maintenance to reclaim space, and pauses.
 func (u *upkeep) awaitSpace() {
-	u.removals.wanted.Store(true)
+	u.spaceWanted.Store(true)
 	loop.Sleep(u.c.Ctx, spacePoll)
 }
 
 // expiryStepsThatFit returns how many expiry steps the disks have room for, at most limit.
 func (s *Stream) expiryStepsThatFit(limit int) int {
 	m, space := s.retainsOnDisk(), &s.c.upkeep.removals
-	if m == nil || !space.scarce.Load() {
+	if m == nil || !space.Scarce() {
 		return limit
 	}
-	step, room := m.StepCopies(), space.left(s.diskQuorum())
+	step, room := m.StepCopies(), space.Left(s.diskQuorum())
 	if step <= room.Urgent && room.Paced > 0 {
 		return int(min(int64(limit), max(1, room.Paced/max(3*step, 1))))
 	}

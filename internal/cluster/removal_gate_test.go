@@ -31,7 +31,8 @@ var gateLease = api.LeaseID(1, time.Hour)
 // fullBucket is a retained bucket on a full disk. It is much larger than the free space and the reserve.
 type fullBucket struct {
 	*Stream
-	t *testing.T
+	t    *testing.T
+	disk *simfs.FS
 }
 
 // onFullDisk runs a test on such a bucket. Its keys are written in random order, with the given header.
@@ -41,18 +42,14 @@ func onFullDisk(t *testing.T, headerOf func(i int) []byte, test func(b fullBucke
 		disk.SetCapacity(gateDiskBytes)
 		cfg := bucket("b", 1, api.FileStorage)
 		cfg.AllowMsgTTL, cfg.Metadata = true, map[string]string{api.MetadataRetain: "24h"}
-		b := fullBucket{create(t, start(t, Options{FS: disk, Name: "solo"}), cfg), t}
+		b := fullBucket{create(t, start(t, Options{FS: disk, Name: "solo"}), cfg), t, disk}
 		b.must(stream.EncodeLeases(stream.KindLeaseGrant, gateLease))
 		for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(gateValues) {
 			b.must(stream.AppendPublish(nil, gateKey(i), headerOf(i), make([]byte, gateValueBytes)))
 			time.Sleep(20 * time.Millisecond)
 		}
 		time.Sleep(30 * time.Second)
-		usage, err := disk.GetDiskUsage("")
-		if err != nil {
-			t.Fatal(err)
-		}
-		disk.SetCapacity(int64(usage.UsedBytes) + gateFreeBytes)
+		b.leaveFree(gateFreeBytes)
 		time.Sleep(time.Second)
 		test(b)
 		time.Sleep(5 * time.Second)
@@ -60,6 +57,14 @@ func onFullDisk(t *testing.T, headerOf func(i int) []byte, test func(b fullBucke
 			t.Errorf("%d bytes are left free", usage.AvailBytes)
 		}
 	})
+}
+
+func (b fullBucket) leaveFree(bytes int64) {
+	usage, err := b.disk.GetDiskUsage("")
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	b.disk.SetCapacity(int64(usage.UsedBytes) + bytes)
 }
 
 // gateKey names a key. Deleting the last one counts as the release of a client-side lock.
@@ -206,12 +211,56 @@ func TestRemovalsAreChargedOnlyWithTheirFormat(t *testing.T) {
 				disk.full.Store(true)
 			}
 			time.Sleep(5 * time.Second)
-			if scarce := s.upkeep.removals.scarce.Load(); scarce != (format == meta.FormatRemovalBytes) {
+			if scarce := s.upkeep.removals.Scarce(); scarce != (format == meta.FormatRemovalBytes) {
 				t.Errorf("at format %d, a peer's lack of space is known: %t", format, scarce)
 			}
 		}
-		if room := s.upkeep.removals.left(waitStream(t, s, "KV_b").diskQuorum()); room != quota.Ample {
+		if room := s.upkeep.removals.Left(waitStream(t, s, "KV_b").diskQuorum()); room != quota.Ample {
 			t.Errorf("one full follower limits removals to %+v", room)
+		}
+	})
+}
+
+// The first estimate stops at the room, and charges the whole bucket. That must not refuse a transaction that comes to fit.
+func TestHeldTransactionIsCountedAgainWhenSpaceReturns(t *testing.T) {
+	onFullDisk(t, noHeader, func(b fullBucket) {
+		var writes []byte
+		for i := range gateValues * 5 / 8 {
+			writes = stream.AppendMember(writes, gateKey(i), kv.Delete.Header(), nil)
+		}
+		outcome := b.submit(stream.EncodeTxn(nil, [][]byte{writes}))
+		time.Sleep(time.Second)
+		if !b.gate.holding.Load() {
+			b.t.Fatal("the transaction does not wait")
+		}
+		b.leaveFree(2 * gateFreeBytes)
+		if _, err := outcome(); err != nil {
+			b.t.Fatal(err)
+		}
+	})
+}
+
+func TestLeaseEndsInTheLeadersTermAreChargedAsDisplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := bucket("b", 1, api.FileStorage)
+		cfg.Metadata = map[string]string{api.MetadataRetain: "24h"}
+		b := fullBucket{Stream: create(t, start(t, Options{FS: simfs.New(1, simfs.Journal), Name: "solo"}), cfg), t: t}
+		var leases []string
+		for i := range uint64(3) {
+			leases = append(leases, api.LeaseID(i+1, time.Hour))
+			b.must(stream.EncodeLeases(stream.KindLeaseGrant, leases[i]))
+			b.must(stream.AppendPublish(nil, gateKey(int(i)), header.Add(nil, api.HeaderLease, leases[i]), make([]byte, stream.StepBytes)))
+		}
+		before, term, entries := b.status().Applied, b.Term(), make(chan uint64, len(leases))
+		b.shard.Call(func() { // On the shard's goroutine, so that all are pending together.
+			for _, id := range leases {
+				b.ProposeIn(term, stream.EncodeLeases(stream.KindLeaseRevoke, id), WaiterFunc(func(any, error) { entries <- b.Machine().Applied().Index }))
+			}
+		})
+		<-entries
+		<-entries
+		if n := <-entries - before; n != uint64(len(leases)) {
+			t.Errorf("%d leases of a full step each ended in %d log entries", len(leases), n)
 		}
 	})
 }

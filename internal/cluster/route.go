@@ -103,17 +103,22 @@ func (g routed) propose(term uint64, p stream.Proposal, w replica.Waiter, mayWai
 	}
 	reserved, err := g.reserve(r, &p)
 	if err == nil {
-		cost := replica.Cost{Reserved: reserved, Displaced: g.displaced(&p)}
-		if g.stream.gatesRemovals() {
-			err = g.stream.proposeGated(gated{Proposal: p, replica: r, term: term, cost: cost, waiter: w}, mayWait)
-		} else {
-			err = r.ProposeFunc(term, p.Len(), cost, p.AppendTo, w)
-		}
+		err = g.offer(gated{Proposal: p, replica: r, term: term, cost: replica.Cost{Reserved: reserved}, waiter: w}, mayWait)
 	}
 	if err != nil && reserved != 0 {
 		r.Reserve(-reserved)
 	}
 	return err
+}
+
+// offer charges a command for what it removes, and passes it through the removal gate to the local replica. The waiter is
+// called only if it returns nil.
+func (g *group) offer(c gated, mayWait bool) error {
+	c.cost.Displaced = g.displaced(&c.Proposal)
+	if g.stream.gatesRemovals() {
+		return g.stream.proposeGated(c, mayWait)
+	}
+	return c.replica.ProposeFunc(c.term, c.Len(), c.cost, c.AppendTo, c.waiter)
 }
 
 // reserve reserves disk space for a command, which it has to parse. The caller holds the locks that keep commands in
@@ -128,7 +133,7 @@ func (g routed) reserve(r *replica.Replica, p *stream.Proposal) (reserved int64,
 }
 
 // displaced returns replica.Cost.Displaced for a command. Like reserve, it must not panic.
-func (g routed) displaced(p *stream.Proposal) int {
+func (g *group) displaced(p *stream.Proposal) int {
 	if g.stream == nil {
 		return 0
 	}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -19,8 +20,11 @@ type upkeep struct {
 	small checkpointQueue
 	slack compactionSlack
 
-	removals removalSpace
-	round    reclaimRound
+	removals    quota.RemovalSpace
+	removable   atomic.Int64 // the bytes of this server's buckets that have a window on disk
+	reclaiming  atomic.Bool  // compaction has more space to return
+	spaceWanted atomic.Bool  // a removal has waited since the last round of maintenance
+	round       reclaimRound
 
 	markerTurn sync.Mutex // see Stream.markerStep
 }
@@ -30,8 +34,7 @@ func newUpkeep(c *Cluster) *upkeep {
 	u := &upkeep{c: c, room: quota.NewLedger(quota.Options{
 		FS: o.FS, Dir: o.Dir, Stores: usage{c}, Limits: o.Allowance, Heap: quota.ReadHeap, Logger: o.Logger,
 	})}
-	u.removals.rooms = make(map[uint64]measuredRoom)
-	c.Handle(peer.KindRemovalRoom, u.removals.receive)
+	c.Handle(peer.KindRemovalRoom, u.removals.Receive)
 	return u
 }
 

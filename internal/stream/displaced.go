@@ -8,7 +8,6 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -62,30 +61,43 @@ func (l *largeValues) looksUp(subj string) bool {
 
 // Displaced estimates the bytes of the large values that a command will remove; see replica.Cost. It may stop counting at
 // StepBytes. It is 0 for the steps of a large removal, which have a stepBudget instead.
-func (s *Stream) Displaced(p *Proposal) (bytes int) {
+func (s *Stream) Displaced(p *Proposal) int {
 	set := s.settings.Load()
 	if set == nil || !s.large.possible.Load() {
 		return 0
 	}
-	row := &kinds[p.Kind()]
-	switch {
-	case row.displaced != nil:
-		return row.displaced(s, p.Encoded[1:])
+	q := p.unwrapped()
+	switch row := &kinds[q.Kind()]; {
+	case row.removes != nil:
 	case !set.readsRemoved, row.messages == nil && row.imported == nil:
 		return 0
-	case p.is(KindPublish): // EachMessage would allocate for every forwarded put.
-		if m, err := decodePublish(p.Encoded[1:]); err != nil || !s.mayDisplace(m.header, m.data) {
+	case q.Encoded == nil: // The visitor would be allocated for every put.
+		if !s.mayDisplace(q.Header, q.Data) {
+			return 0
+		}
+	case q.is(KindPublish):
+		if m, err := decodePublish(q.Encoded[1:]); err != nil || !s.mayDisplace(m.header, m.data) {
 			return 0
 		}
 	}
-	p.EachMessage(func(m Message) bool {
-		if s.mayDisplace(m.Header, m.Data) {
-			bytes += s.displacedFrom(s.StoredName(m.Subject), header.Has(m.Header, header.Rollup))
-		}
-		return bytes < StepBytes
-	})
-	return bytes
+	d := displacement{s: s}
+	s.visitRemovals(&q, &d)
+	return d.bytes
 }
+
+// displacement is the removalVisitor of Displaced. An erased value counts too, because it is read.
+type displacement struct {
+	s     *Stream
+	bytes int
+}
+
+func (d *displacement) revision(seq uint64, _ fate)       { d.bytes += d.s.displacedAt(seq) }
+func (d *displacement) key(subj string, _ uint64, _ fate) { d.bytes += d.s.displacedFrom(subj, true) }
+func (d *displacement) everything()                       { d.bytes += int(min(d.s.engine.State().Bytes, StepBytes)) }
+func (d *displacement) minds(m Message) bool              { return d.s.mayDisplace(m.Header, m.Data) }
+func (d *displacement) pushedOut(subj string, _ bool)     { d.bytes += d.s.displacedFrom(subj, false) }
+func (d *displacement) step(func(*copyEstimate))          {}
+func (d *displacement) enough() bool                      { return d.bytes >= StepBytes }
 
 // mayDisplace reports whether a message is likely to be much smaller than the one that it replaces.
 func (s *Stream) mayDisplace(block, data []byte) bool {
@@ -123,49 +135,10 @@ func (s *Stream) displacedAt(seq uint64) int {
 	return int(size)
 }
 
-func (s *Stream) displacedByLease(id string) (bytes int) {
-	for _, subj := range s.leases.subjectsOf(id) {
-		bytes += s.displacedFrom(subj, true) // Its marker may be a rollup.
-		if bytes >= StepBytes {
-			break
-		}
-	}
-	return bytes
-}
-
-// The values of kindRow.displaced. A malformed command fails when it is applied.
-
-func deletedMessage(s *Stream, body []byte) int {
-	d, _ := decodeDelete(body)
-	return s.displacedAt(d.Seq)
-}
-
-func expiredKey(s *Stream, body []byte) int { return s.displacedFrom(string(body), true) }
-
-func purgedKey(s *Stream, body []byte) int {
-	p, _ := decodeKeyPurge(body)
-	return s.displacedFrom(p.Filter, true)
-}
-
-func revokedLease(s *Stream, body []byte) int {
-	v, _ := decodeRevocation(body)
-	return s.displacedByLease(v.ID)
-}
-
-func endedLeases(s *Stream, body []byte) (bytes int) {
-	for d := (fields.Reader{B: body}); len(d.B) > 0 && !d.Bad && bytes < StepBytes; {
-		bytes += s.displacedByLease(string(d.Bytes()))
-	}
-	return bytes
-}
-
-func mirroredKeys(s *Stream, body []byte) (bytes int) {
-	d := fields.Reader{B: body}
-	for d.Uvarint(); len(d.B) > 0 && !d.Bad && bytes < StepBytes; {
-		_, _, subj := d.Byte(), d.Uvarint(), string(d.Bytes())
-		bytes += s.displacedFrom(subj, true)
-	}
-	return bytes
+func (s *Stream) displacedByLease(id string) int {
+	d := displacement{s: s}
+	s.visitLease(id, &d)
+	return d.bytes
 }
 
 // SplitLeases divides the leases that are due into the parts for one command each. The end of one lease is atomic.

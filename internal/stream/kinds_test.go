@@ -2,6 +2,7 @@ package stream
 
 import (
 	"fmt"
+	"math"
 	"os"
 	"regexp"
 	"slices"
@@ -124,7 +125,7 @@ func TestKindsSayWhatTheyRemove(t *testing.T) {
 		EncodeExpireSome(0),
 	) {
 		p := &Proposal{Encoded: command}
-		copies, _ := w.s.Copies(p, 0)
+		copies := w.s.Copies(p, 0, math.MaxInt64).Bytes
 		line := fmt.Sprintf("\n%s urgency=%s displaced=%d copies=%d %+.24q\n",
 			p.Kind(), urgencyNames[p.Urgency()], w.s.Displaced(p)/size, copies/size, command)
 		if !strings.Contains(string(golden), line) {

@@ -38,9 +38,7 @@ func (p *Proposal) WithoutUndoBudget() Proposal {
 	if !p.is(KindUndoBudget) {
 		return *p
 	}
-	d := fields.Reader{B: p.Encoded[1:]}
-	d.Uvarint()
-	return Proposal{Encoded: d.B}
+	return Proposal{Encoded: afterBudget(p.Encoded[1:])}
 }
 
 func (a *apply) applyUndoBudget(body []byte, r *Result) error {

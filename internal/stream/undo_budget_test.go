@@ -2,12 +2,14 @@ package stream
 
 import (
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
@@ -102,10 +104,45 @@ func TestCopiesPredictsWhatCommandsRetain(t *testing.T) {
 		w.apply(EncodeLeases(KindLeaseGrant, lease))
 		w.put("k.a", "", strings.Repeat("v", size))
 		w.put("k.b", string(header.Add(nil, api.HeaderLease, lease)), strings.Repeat("v", 2*size))
-		predicted, _ := w.s.Copies(&Proposal{Encoded: command}, 0)
+		predicted := w.s.Copies(&Proposal{Encoded: command}, 0, math.MaxInt64).Bytes
 		w.apply(command)
 		if retained := int64(w.s.window.Load().Bytes); predicted/size != retained/size {
 			t.Errorf("%s: predicted %d bytes, retained %d", name, predicted, retained)
 		}
+	}
+}
+
+// loadCounter counts the values that are read from an engine, which it makes no storage.Sizer.
+type loadCounter struct {
+	storage.Engine
+	loads int
+}
+
+func (c *loadCounter) Load(seq uint64) (storage.Message, error) {
+	c.loads++
+	return c.Engine.Load(seq)
+}
+
+func TestCopiesStopsAtItsLimitWithoutUndercharging(t *testing.T) {
+	const size, keys = 10 << 10, 100
+	lease := api.LeaseID(1, time.Minute)
+	w := newStepWorld(t, "memory", retainConfig(1, "24h"))
+	counter := &loadCounter{Engine: w.Engine}
+	w.Engine = counter
+	w.configure()
+	w.apply(EncodeLeases(KindLeaseGrant, lease))
+	var deletes []byte
+	for i := range keys {
+		w.apply(AppendPublish(nil, fmt.Sprint("k.", i), header.Add(nil, api.HeaderLease, lease), make([]byte, size)))
+		deletes = AppendMember(deletes, fmt.Sprint("k.", i), []byte(delHeader), nil)
+	}
+	for _, command := range [][]byte{EncodeTxn(nil, [][]byte{deletes}), EncodeLeases(KindLeaseExpire, lease)} {
+		counter.loads = 0
+		if c := w.s.Copies(&Proposal{Encoded: command}, 0, 3*size); counter.loads != 3 || !c.Rough || c.Bytes < keys*size {
+			t.Errorf("%s: %+v after %d loads", Kind(command[0]), c, counter.loads)
+		}
+	}
+	if c := w.s.Copies(&Proposal{Subject: "k.1", Header: []byte(delHeader)}, 0, 1); c.Rough || c.Bytes/size != 1 {
+		t.Errorf("the delete of one key: %+v", c)
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // This file estimates the disk space that a command's removals take in the retention window. A leader uses it before it
@@ -30,28 +29,17 @@ const (
 // Urgency says what happens to a command whose removals do not fit on the disk.
 type Urgency uint8
 
-// The urgencies.
+// The urgencies. Every write and purge of a client waits, so that they stay in order.
 const (
-	Immediate  Urgency = iota // it gives up undo values, and overtakes commands that wait
+	Refusable  Urgency = iota // it waits for space, and is then refused
 	Deferrable                // it waits for space, and then gives up undo values
-	Refusable                 // it waits for space, and is then refused
+	Immediate                 // it gives up undo values, and overtakes commands that wait
 )
 
-// Urgency classifies the command. Every write and purge of a client waits, so that they stay in order.
+// Urgency classifies the command.
 func (p *Proposal) Urgency() Urgency {
-	switch p.Kind() {
-	case KindDelete, KindDeleteKeys, KindCompact, KindKeyPurge, KindRecordedPurge, KindPurge, KindPurgeSome, KindPurgeAhead:
-		return Refusable
-	case KindMirroredRemovals, KindOrigin, KindFollow:
-		return Deferrable
-	}
-	switch row := &kinds[p.Kind()]; {
-	case row.messages != nil:
-		return Refusable
-	case row.imported != nil:
-		return Deferrable
-	}
-	return Immediate
+	q := p.unwrapped()
+	return kinds[q.Kind()].urgency
 }
 
 // CopiesRemovals reports whether removals need space in a retention window.
@@ -79,17 +67,26 @@ func (s *Stream) StepCopies() int64 {
 	return min(StepBytes+StepBytes/4, s.RemovableBytes(), int64(s.settings.Load().retainBytes))
 }
 
-// Copies estimates the bytes that a command copies into the window, given the room that the disk has for them. ofLock
-// reports that the command deletes one key of a lock or lease. CopiesRemovals must be true.
-func (s *Stream) Copies(p *Proposal, room int64) (bytes int64, ofLock bool) {
-	set, st := s.settings.Load(), s.engine.State()
-	e := copyEstimate{s: s, history: set.Config.MaxMsgsPerSubject, room: room}
+// CopyEstimate is the result of Stream.Copies.
+type CopyEstimate struct {
+	Bytes  int64
+	Rough  bool // the count stopped at its limit, so Bytes is the most that any command could copy
+	OfLock bool // the command deletes one key of a lock or lease
+}
+
+// Copies estimates the bytes that a command copies into the window. It is more precise the less room the disk has for them.
+// It stops counting beyond limit, because a lookup reads the value on rocksdb. CopiesRemovals must be true.
+func (s *Stream) Copies(p *Proposal, room, limit int64) CopyEstimate {
+	set, st, q := s.settings.Load(), s.engine.State(), p.unwrapped()
+	most := int64(set.retainBytes)
+	e := copyEstimate{s: s, history: set.Config.MaxMsgsPerSubject, room: room, limit: min(limit, most)}
 	e.puts = room/putLookupValues <= int64(st.Bytes/max(st.Msgs, 1))
-	e.command(p)
-	if p.Kind() == KindPublish {
-		ofLock = p.EachMessage(s.releasesLock)
+	s.visitRemovals(&q, &e)
+	c := CopyEstimate{Bytes: min(e.bytes, most), OfLock: q.Kind() == KindPublish && q.EachMessage(s.releasesLock)}
+	if e.stopped && e.bytes < most {
+		c.Bytes, c.Rough = min(max(e.bytes, s.RemovableBytes()), most), true
 	}
-	return min(e.bytes, int64(set.retainBytes)), ofLock
+	return c
 }
 
 // releasesLock reports whether a message is how a client-side lock leaves its key or its queue.
@@ -106,73 +103,47 @@ func (s *Stream) releasesLock(m Message) bool {
 	return slices.ContainsFunc(api.LeaseHeaders, func(name string) bool { return header.Has(last.Header, name) })
 }
 
-// copyEstimate sums the revisions that one command removes. A malformed command fails when it is applied.
+// copyEstimate is the removalVisitor of Copies.
 type copyEstimate struct {
-	s       *Stream
-	history int64
-	room    int64
-	puts    bool // also count the values that puts replace
+	s           *Stream
+	history     int64
+	room, limit int64
+	puts        bool // also count the values that puts replace
+
 	bytes   int64
+	stopped bool // some removals were not counted
 }
 
-func (e *copyEstimate) command(p *Proposal) {
-	var d fields.Reader
-	if len(p.Encoded) > 0 {
-		d.B = p.Encoded[1:]
-	}
-	switch p.Kind() {
-	case KindExpire, KindExpireSome:
-		e.bytes = e.s.StepCopies()
-	case KindExpireNewest:
-		if filter := string(d.B); subject.HasWildcard(filter) {
-			e.bytes = e.s.StepCopies()
-		} else {
-			e.key(filter, math.MaxUint64)
-		}
-	case KindCompact:
-		e.compaction(d)
-	case KindDelete:
-		if c, err := decodeDelete(d.B); err == nil && !c.Erase {
-			e.revision(c.Seq)
-		}
-	case KindDeleteKeys:
-		d.Bytes()
-		keys, _ := decodePurgeSome(d.B)
-		e.deleteKeys(keys)
-	case KindRecordedPurge:
-		d.Bytes()
-		e.command(&Proposal{Encoded: d.B})
-	case KindKeyPurge: // The purge of a deleted key is a compaction, which retains its history.
-		purge, _ := decodeKeyPurge(d.B)
-		if last, ok := e.s.newest(purge.Filter); ok && header.IsMarker(last.Header) {
-			e.key(purge.Filter, last.Seq)
-		}
-	case KindMirroredRemovals:
-		for d.Uvarint(); len(d.B) > 0 && !d.Bad; {
-			flags, seq, subj := d.Byte(), d.Uvarint(), string(d.Bytes())
-			if flags&removalPurged == 0 {
-				e.key(subj, seq)
-			}
-		}
-	case KindLeaseRevoke, KindLeaseExpire:
-		for len(d.B) > 0 && !d.Bad {
-			e.lease(string(d.Bytes()))
-		}
-	case KindLeaseRevokeAs:
-		e.lease(string(d.Bytes()))
-	case KindLockRelease, KindSafeRelease:
-		e.lease(e.s.leases.idOfKey(string(d.Bytes())))
-	default:
-		p.EachMessage(e.message)
+func (e *copyEstimate) minds(Message) bool { return true }
+func (e *copyEstimate) everything()        { e.bytes += e.s.RemovableBytes() }
+func (e *copyEstimate) step(copies func(e *copyEstimate)) {
+	e.limit = math.MaxInt64 // A step is short.
+	copies(e)
+}
+
+func (e *copyEstimate) fullStep() { e.bytes = e.s.StepCopies() }
+
+func (e *copyEstimate) enough() bool {
+	e.stopped = e.bytes > e.limit
+	return e.stopped
+}
+
+func (e *copyEstimate) revision(seq uint64, f fate) {
+	if f == keptValue {
+		e.bytes += int64(storage.SizeOf(e.s.engine, seq)) + copyOverhead
 	}
 }
 
-func (e *copyEstimate) revision(seq uint64) {
-	e.bytes += int64(storage.SizeOf(e.s.engine, seq)) + copyOverhead
-}
-
-// key adds a key's revisions up to the given one.
-func (e *copyEstimate) key(subj string, through uint64) {
+func (e *copyEstimate) key(subj string, through uint64, f fate) {
+	switch f {
+	case purgedValue:
+		return
+	case keptIfDeleted:
+		if last, ok := e.s.newest(subj); !ok || !header.IsMarker(last.Header) {
+			return
+		}
+	case keptValue:
+	}
 	var seqs []uint64
 	e.s.engine.SubjectSeqs(subj, 0, func(seq uint64) bool {
 		if seq <= through {
@@ -180,30 +151,23 @@ func (e *copyEstimate) key(subj string, through uint64) {
 		}
 		return seq < through
 	})
-	for _, seq := range seqs {
-		e.revision(seq)
+	for i := 0; i < len(seqs) && !e.enough(); i++ {
+		e.revision(seqs[i], keptValue)
 	}
 }
 
-// displaced adds the revision that a new one pushes out of a key's history.
-func (e *copyEstimate) displaced(key storage.SubjectState) {
+func (e *copyEstimate) pushedOut(subj string, marker bool) {
+	if e.puts || marker {
+		key, _ := e.s.engine.Subject(subj)
+		e.oldest(key)
+	}
+}
+
+// oldest adds a key's first revision if its history is full.
+func (e *copyEstimate) oldest(key storage.SubjectState) {
 	if e.history > 0 && key.Msgs >= uint64(e.history) {
-		e.revision(key.First)
+		e.revision(key.First, keptValue)
 	}
-}
-
-func (e *copyEstimate) message(m Message) bool {
-	switch rollup := header.Get(m.Header, header.Rollup); {
-	case isExplicitPurge(m.Header):
-	case strings.EqualFold(string(rollup), "all"), len(rollup) > 0 && subject.HasWildcard(m.Subject):
-		e.bytes += e.s.RemovableBytes()
-	case len(rollup) > 0:
-		e.key(e.s.StoredName(m.Subject), math.MaxUint64)
-	case e.puts || header.IsMarker(m.Header):
-		key, _ := e.s.engine.Subject(e.s.StoredName(m.Subject))
-		e.displaced(key)
-	}
-	return true
 }
 
 func (e *copyEstimate) deleteKeys(p Purge) {
@@ -217,7 +181,7 @@ func (e *copyEstimate) deleteKeys(p Purge) {
 		return uint64(len(keys)) < p.Most
 	})
 	for i := 0; i < len(keys) && e.bytes < StepBytes; i++ {
-		e.displaced(keys[i])
+		e.oldest(keys[i])
 	}
 }
 
@@ -226,13 +190,7 @@ func (e *copyEstimate) compaction(d fields.Reader) {
 	for marker := uint64(0); len(d.B) > 0 && !d.Bad && e.bytes < compactBytesMax; {
 		marker += d.Uvarint()
 		if seq, subj, _ := e.s.engine.NextSeq(nil, marker); seq == marker {
-			e.key(subj, marker)
+			e.key(subj, marker, keptValue)
 		}
-	}
-}
-
-func (e *copyEstimate) lease(id string) {
-	for _, subj := range e.s.leases.subjectsOf(id) {
-		e.key(subj, math.MaxUint64)
 	}
 }

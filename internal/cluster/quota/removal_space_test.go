@@ -1,15 +1,13 @@
-package cluster
+package quota
 
 import (
 	"testing"
 	"time"
-
-	"github.com/cleatkv/cleat/internal/cluster/quota"
 )
 
 func TestMinorityPacesRemovalsWhileItsSpaceReturns(t *testing.T) {
 	const step = 4 << 20
-	space, now := removalSpace{rooms: make(map[uint64]measuredRoom)}, time.Now()
+	space, now := new(RemovalSpace), time.Now()
 	for _, c := range []struct {
 		name       string
 		after      time.Duration
@@ -24,14 +22,14 @@ func TestMinorityPacesRemovalsWhileItsSpaceReturns(t *testing.T) {
 		{"no space returns", 2 * time.Second, -step, false, true},
 	} {
 		now = now.Add(c.after)
-		space.record(3, quota.RemovalRoom{Paced: c.room, Urgent: c.room, Last: c.room}, 0, now)
-		q := diskQuorum{leader: 1, voters: []uint64{1, 2, 3}, majority: 2, majorityOnly: c.late}
-		if fits := space.take(q, step, false, now); fits != c.fits {
+		space.record(3, RemovalRoom{Paced: c.room, Urgent: c.room, Last: c.room}, 0, now)
+		q := DiskQuorum{Leader: 1, Voters: []uint64{1, 2, 3}, Majority: 2, MajorityOnly: c.late}
+		if fits := space.Take(q, step, false, now); fits != c.fits {
 			t.Errorf("%s: a delete fits: %t", c.name, fits)
 		}
-		if kept := space.takeUrgent(q, step); kept != step {
+		if kept := space.TakeUrgent(q, step); kept != step {
 			t.Errorf("%s: an expiry keeps only %d bytes", c.name, kept)
 		}
-		space.settle(space.inFlight, 0)
+		space.Settle(space.inFlight, 0)
 	}
 }
