@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/sim/simfs"
@@ -27,6 +28,23 @@ func (f *fillable) GetDiskUsage(string) (vfs.DiskUsage, error) {
 		return vfs.DiskUsage{TotalBytes: 8 << 20, AvailBytes: 1 << 20}, nil
 	}
 	return vfs.DiskUsage{TotalBytes: 8 << 20, AvailBytes: 8 << 20}, nil
+}
+
+// sizeless is a file system that reports a size of 0, like ramfs.
+type sizeless struct{ vfs.FS }
+
+func (sizeless) GetDiskUsage(string) (vfs.DiskUsage, error) { return vfs.DiskUsage{}, nil }
+
+func TestDiskOfSizeZeroIsOfUnknownSize(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, Options{FS: sizeless{vfs.NewMem()}, Name: "solo"})
+		s := create(t, c, bucket("b", 1, api.FileStorage))
+		time.Sleep(5 * time.Second)
+		_, err := put(t, s, "$KV.b.k", "v")
+		if _, known := c.Room(); err != nil || known || c.DiskFull() || c.Log.Crowded() {
+			t.Errorf("put: %v; room known: %t; full: %t; log crowded: %t", err, known, c.DiskFull(), c.Log.Crowded())
+		}
+	})
 }
 
 func TestFullLeaderTransfersLeadership(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // allocator creates, seals and deletes segments. Once the log is open, no other code changes the directory. Its jobs
@@ -81,7 +82,7 @@ func (a *allocator) stop() {
 // segmentSize is the size of the segment that follows one of size previous.
 func (a *allocator) segmentSize(previous int64) int64 {
 	most := a.l.o.SegmentBytes
-	if du, err := a.l.o.FS.GetDiskUsage(a.l.o.Dir); err == nil {
+	if du, ok := durable.Usage(a.l.o.FS, a.l.o.Dir); ok {
 		most = a.l.segmentBytesOn(du.TotalBytes)
 	}
 	return min(most, max(2*previous, segmentBytesFirst)) / sectorSize * sectorSize

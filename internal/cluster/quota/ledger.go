@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -229,8 +230,8 @@ func (l *Ledger) release(free, size int64, now time.Time) error {
 
 // usage measures the disk, and records the result for callers that must not wait for a stalled one.
 func (l *Ledger) usage() (free, size int64, ok bool) {
-	du, err := l.opts.FS.GetDiskUsage(l.opts.Dir)
-	if err != nil {
+	du, ok := durable.Usage(l.opts.FS, l.opts.Dir)
+	if !ok {
 		return 0, 0, false
 	}
 	free, size = int64(min(du.AvailBytes, math.MaxInt64)), int64(min(du.TotalBytes, math.MaxInt64))

@@ -53,7 +53,7 @@ func OpenStore(fs vfs.FS, root string, options ...Option) (*Store, error) {
 			return nil, err
 		}
 	}
-	if du, err := fs.GetDiskUsage(root); err == nil {
+	if du, ok := durable.Usage(fs, root); ok {
 		s.tuning.fit(int64(du.TotalBytes))
 	}
 	for _, o := range options {

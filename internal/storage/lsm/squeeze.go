@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // While the disk is only nearly full, Squeeze waits until garbage is 1/squeezeShare of the database. That threshold is
@@ -89,8 +91,8 @@ const (
 
 // fitTables limits the size of tables on a small disk, so that compactions still fit when it is full.
 func (d *database) fitTables(opts *pebble.Options) {
-	usage, err := d.fs.GetDiskUsage(d.dir)
-	if err != nil || usage.TotalBytes == 0 {
+	usage, ok := durable.Usage(d.fs, d.dir)
+	if !ok {
 		return
 	}
 	for i := range opts.TargetFileSizes {
