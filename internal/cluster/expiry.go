@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -53,6 +54,7 @@ func (t *timed) list() (all []*Stream) {
 			continue
 		}
 		delete(t.all, s)
+		s.gate.expiryShort.Store(nil)
 		s.isTimed.Store(false)
 		dropped = append(dropped, s)
 	}
@@ -66,6 +68,7 @@ func (t *timed) list() (all []*Stream) {
 // tick removes expired messages from the streams that this server leads, and replicates their log time offsets if needed.
 func (t *timed) tick() {
 	for _, s := range t.list() {
+		s.reviewExpiryShortage()
 		if !s.leads() {
 			continue
 		}
@@ -159,6 +162,26 @@ func (s *Stream) ExpireKey(filter string, done func(error)) {
 			}
 		}
 	}, func(err error) { s.readAfter(err, done) })
+}
+
+// DefersExpiry reports whether a get must skip an expired key instead of calling ExpireKey. That removal could not wait for
+// disk space, so many gets would take the room that the paced expiry leaves, and then give up undo values.
+func (s *Stream) DefersExpiry(filter string) bool {
+	return s.c.upkeep.removals.Scarce() && !subject.HasWildcard(filter) && s.retainsOnDisk().Skippable(true)
+}
+
+// MarkExpired calls done once the messages that have expired are in the local stream.Stream.ExpiryBacklog. It removes none.
+func (s *Stream) MarkExpired(done func(error)) {
+	s.drain(func() error {
+		_, _, err := s.commitExpiry(stream.EncodeExpireSome(0), 1)
+		return err
+	}, func(err error) {
+		if err != nil {
+			done(ErrUnavailable)
+			return
+		}
+		s.readInBacklog(expiryRead{done: done, skips: true})
+	})
 }
 
 // expire removes all messages whose TTL has ended, and then resumes the given reads.

@@ -273,6 +273,14 @@ func (s *Stream) expiryAwaitsSpace() bool {
 	return time.Since(*since) < expirySpaceWait && s.overdue()
 }
 
+// reviewExpiryShortage ends a shortage once space has returned, even if nothing expires meanwhile, so that the next one
+// gets its own wait.
+func (s *Stream) reviewExpiryShortage() {
+	if short := &s.gate.expiryShort; short.Load() != nil && s.expiryStepsThatFit(1) > 0 {
+		short.Store(nil)
+	}
+}
+
 // pauseExpiry takes the place of an expiry step that waits for space. A step without removals lets the waiting reads skip
 // the expired keys, and trims the window.
 func (s *Stream) pauseExpiry(reads bool) error {

@@ -162,6 +162,21 @@ func TestFullDiskPacesExpiry(t *testing.T) {
 	})
 }
 
+func TestEachShortageLetsExpiryWait(t *testing.T) {
+	onFullDisk(t, func(int) []byte { return header.Add(nil, header.TTL, "120") }, func(b fullBucket) {
+		b.gate.expiryShort.Store(new(time.Now().Add(-time.Hour))) // Left by an expiry that waited in vain.
+		time.Sleep(time.Minute)
+		for b.Machine().State().Msgs == gateValues && !b.overdue() {
+			b.leaveFree(0)
+			time.Sleep(time.Second)
+		}
+		time.Sleep(time.Second)
+		b.leaveFree(gateFreeBytes)
+		time.Sleep(time.Minute)
+		b.expectRemoved(true)
+	})
+}
+
 func TestBackgroundReadLetsExpiryWaitForSpace(t *testing.T) {
 	onFullDisk(t, noHeader, func(b fullBucket) {
 		cfg := *b.Config()

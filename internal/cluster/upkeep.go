@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -66,6 +67,15 @@ func (u usage) Held() (held quota.Bytes) {
 
 func (u usage) Dirty() int64 {
 	return u.sum(func(l *local) int64 { return max(0, l.engine.Dirty()) })
+}
+
+func (u usage) Unflushed() int64 {
+	return u.sum(func(l *local) int64 {
+		if e, ok := l.engine.(storage.Flusher); ok {
+			return max(0, e.Unflushed())
+		}
+		return max(0, l.engine.Dirty())
+	})
 }
 
 func (u usage) Backlog() int64 {

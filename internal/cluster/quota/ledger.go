@@ -31,11 +31,12 @@ const (
 
 // Stores are the log and the engines of a server.
 type Stores interface {
-	Held() Bytes     // bytes stored by the streams, or admitted and not yet applied
-	Dirty() int64    // stream bytes in memory that are not yet written
-	Backlog() int64  // bytes that the next checkpoints write; above 0 if one would free space
-	Unlogged() int64 // bytes that wait to be written to the log
-	LogFull() bool   // the log waits for space
+	Held() Bytes      // bytes stored by the streams, or admitted and not yet applied
+	Dirty() int64     // stream bytes since the last checkpoints
+	Unflushed() int64 // the part of them that may not have taken its disk space yet
+	Backlog() int64   // bytes that the next checkpoints write; above 0 if one would free space
+	Unlogged() int64  // bytes that wait to be written to the log
+	LogFull() bool    // the log waits for space
 }
 
 // Options configure a ledger.

@@ -54,12 +54,12 @@ func (l *Ledger) MeasureRemovalRoom(removable int64, reclaiming bool) RemovalRoo
 	if free, size, ok := l.usage(); !ok || free > removable+2*margin(size) {
 		return Ample
 	}
-	dirty := l.opts.Stores.Dirty() // Read this first, so that bytes written meanwhile are not missed.
+	dirty, unflushed := l.opts.Stores.Dirty(), l.opts.Stores.Unflushed() // Read these first, so that bytes written meanwhile are not missed.
 	free, size, ok := l.usage()
 	if !ok {
 		return Ample
 	}
-	r := removalRoom(free, dirty, l.ballast.bytes(), size, reclaiming)
+	r := removalRoom(free, unflushed, l.ballast.bytes(), size, reclaiming)
 	if dirty > max(r.Paced, workspace(size)/16) && free >= ballastAt { // A checkpoint would help, and can succeed.
 		l.Hurry()
 	}

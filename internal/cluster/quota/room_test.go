@@ -11,15 +11,16 @@ import (
 )
 
 type stores struct {
-	dirty, unlogged int64
-	logFull         bool
+	dirty, flushed, unlogged int64
+	logFull                  bool
 }
 
-func (s *stores) Held() Bytes     { return Bytes{File: 100} }
-func (s *stores) Dirty() int64    { return s.dirty }
-func (s *stores) Backlog() int64  { return s.dirty }
-func (s *stores) Unlogged() int64 { return s.unlogged }
-func (s *stores) LogFull() bool   { return s.logFull }
+func (s *stores) Held() Bytes      { return Bytes{File: 100} }
+func (s *stores) Dirty() int64     { return s.dirty }
+func (s *stores) Unflushed() int64 { return s.dirty - s.flushed }
+func (s *stores) Backlog() int64   { return s.dirty }
+func (s *stores) Unlogged() int64  { return s.unlogged }
+func (s *stores) LogFull() bool    { return s.logFull }
 
 // counted makes the ledger of an empty disk of 10 MiB.
 func counted(t *testing.T, s *stores, maxFile int64) *Ledger {
@@ -143,5 +144,12 @@ func TestBallastOnStalledDiskHoldsUpNobody(t *testing.T) {
 	close(let)
 	if err := <-grown; err != nil || r.bytes() != ballastPiece {
 		t.Errorf("held in the end: %d bytes, %v", r.bytes(), err)
+	}
+}
+
+func TestRemovalRoomCountsFlushedBytesOnce(t *testing.T) {
+	room := func(s *stores) RemovalRoom { return counted(t, s, -1).MeasureRemovalRoom(1<<30, true) }
+	if clean, flushed := room(&stores{}), room(&stores{dirty: 4 << 20, flushed: 4 << 20}); flushed.Paced < clean.Paced {
+		t.Errorf("flushed bytes reduce the room from %+v to %+v", clean, flushed)
 	}
 }

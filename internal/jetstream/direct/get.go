@@ -51,6 +51,7 @@ type get struct {
 	err    error // of the read index
 	stale  bool  // none is needed
 	retry  bool  // the key's TTL had run out, and the get is repeated after its expiry was decided
+	skips  bool  // see cluster.Stream.DefersExpiry
 
 	leaseAsked bool      // the get is repeated after the leader was asked about the key's lease
 	lease      LeaseTime // the answer
@@ -160,9 +161,7 @@ func (g *get) finish(out *broker.Batch) {
 		msg, ok, err := g.newest(s)
 		if ok && !g.retry && g.d.stream.Expired(s, &msg) {
 			if !g.stale {
-				g.retry = true
-				g.met.Store(true) // The callback owns the get.
-				g.d.stream.ExpireKey(g.last, g.onIndex)
+				g.retryAfterExpiry()
 				return
 			}
 			ok = false
@@ -187,11 +186,35 @@ func (g *get) finish(out *broker.Batch) {
 	g.release()
 }
 
-func (g *get) newest(s *stream.Stream) (storage.Message, bool, error) {
-	if g.inBurst {
-		return s.LastInBurst(g.last)
+// newest finds the key's newest message, unless the get skips it because it is in the expiry backlog.
+func (g *get) newest(s *stream.Stream) (msg storage.Message, ok bool, err error) {
+	if !g.retry {
+		g.skips = g.d.stream.DefersExpiry(g.last)
 	}
-	return s.Last(g.last)
+	var expired func(*storage.Message) bool
+	if g.skips {
+		expired = s.ExpiryBacklog()
+	}
+	if g.inBurst {
+		msg, ok, err = s.LastInBurst(g.last)
+	} else {
+		msg, ok, err = s.Last(g.last)
+	}
+	if ok && expired != nil && expired(new(msg)) { // The copy keeps msg off the heap.
+		return storage.Message{}, false, nil
+	}
+	return msg, ok, err
+}
+
+// retryAfterExpiry repeats the get once the leader has decided whether its key has expired.
+func (g *get) retryAfterExpiry() {
+	g.retry = true
+	g.met.Store(true) // The callback owns the get.
+	if g.skips {
+		g.d.stream.MarkExpired(g.onIndex)
+	} else {
+		g.d.stream.ExpireKey(g.last, g.onIndex)
+	}
 }
 
 // passOn sends the get to another server, because the local replica is gone or has stopped.

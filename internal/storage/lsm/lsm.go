@@ -41,6 +41,8 @@ type Engine struct {
 	err     atomic.Pointer[error] // the first that made an answer impossible
 	closed  atomic.Bool
 
+	unflushed unflushed
+
 	durable struct {
 		sync.Mutex
 		flushes uint64 // of the database, when applied was read
@@ -324,6 +326,7 @@ func (e *Engine) Checkpoint() error {
 		return err
 	}
 	e.dirty.Add(-dirty)
+	e.unflushed.after(applied.Index)
 	return e.db.collect()
 }
 

@@ -318,6 +318,7 @@ func (t *tx) Commit(at storage.Applied) error {
 	}
 	old := e.current.Load()
 	e.current.Store(&generation{keyed: old.keyed, st: t.st, users: old.users})
+	e.unflushed.add(at.Index, size)
 	e.dirty.Add(size)
 	e.erased = e.erased || t.erases
 	return nil
