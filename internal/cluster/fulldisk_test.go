@@ -20,12 +20,16 @@ import (
 // fillable is a disk that another program can fill.
 type fillable struct {
 	vfs.FS
-	full atomic.Bool
+	full  atomic.Bool
+	ample bool // otherwise it is small even when empty
 }
 
-func (f *fillable) GetDiskUsage(string) (vfs.DiskUsage, error) {
+func (f *fillable) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
 	if f.full.Load() {
 		return vfs.DiskUsage{TotalBytes: 8 << 20, AvailBytes: 1 << 20}, nil
+	}
+	if f.ample {
+		return f.FS.GetDiskUsage(dir)
 	}
 	return vfs.DiskUsage{TotalBytes: 8 << 20, AvailBytes: 8 << 20}, nil
 }

@@ -77,10 +77,11 @@ func (rp *repairer) replayFromGenesis(s *Stream, j *repairJob) bool {
 	if !ok || st.Damage != nil || !s.Assignment().Founded(j.id) || st.First > replica.GenesisIndex+1 || j.rebuilding != nil {
 		return false
 	}
-	// A replica that an operator has discarded must copy the one that was kept, unless all were discarded.
+	// A replica that an operator has discarded must copy the one that was kept, unless all were discarded. One that has
+	// outgrown its disk would fill it again.
 	mayHaveState := func(r meta.Replica) bool { return r.ID != j.id && !s.stateless.has(r.ID) }
-	if consistency.DisagreementOf(rp.host.Records.Get(engineName(s.id, j.id)).Text) == consistency.ContentsDiffer &&
-		slices.ContainsFunc(s.members(), mayHaveState) {
+	discarded := consistency.DisagreementOf(rp.host.Records.Get(engineName(s.id, j.id)).Text) == consistency.ContentsDiffer
+	if (discarded || isOutgrown(s.health.get())) && slices.ContainsFunc(s.members(), mayHaveState) {
 		return false
 	}
 	if rp.handle(s, repair.Event{Kind: repair.StateRebuilt, Replica: j.id}) == nil {

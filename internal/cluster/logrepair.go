@@ -63,7 +63,7 @@ func (rp *repairer) receive(from uint64, payload []byte) error {
 	g := rp.registry.group(wal.GroupID(f.Group))
 	switch {
 	case g == nil || g.stream == nil || g.server(f.Member) != from:
-	case f.Answer || f.Remains != nil:
+	case f.Answer || f.Remains != nil || f.Size != nil:
 		rp.queue(&f)
 	case f.Poll != nil:
 		g.answerPoll(&f, func(answer *repairFrame) { answer.send(rp.peers, from) })
@@ -124,6 +124,8 @@ func (rp *repairer) handleAnswer(f *repairFrame) {
 	s := g.stream
 	rp.stranded.record(s, f)
 	switch j := rp.job(s); {
+	case f.Size != nil:
+		rp.handleSize(s, f)
 	case f.Remains != nil:
 		if f.Remains.Member == f.Member {
 			rp.diagnoser.record(s, *f.Remains)

@@ -11,6 +11,7 @@ import (
 
 // tick takes the next repair step for each replica. It is called every repairEvery.
 func (rp *repairer) tick() {
+	rp.rebuildOutgrown(time.Now())
 	for _, s := range rp.registry.Streams() {
 		rp.detect(s)
 		var led time.Time

@@ -38,6 +38,9 @@ type repairer struct {
 	stranded  *strandedWatch
 	jobs      map[wal.GroupID]*repairJob
 
+	fullFollowers map[wal.GroupID]*fullFollower
+	began         time.Time
+
 	answers chan *repairFrame
 	rebuilt chan *rebuildRequest
 }
@@ -73,7 +76,7 @@ func newRepairer(h *host.Host, p *peers.Peers, reg *registry, st *stores, sn *sn
 	rp := &repairer{
 		host: h, peers: p, registry: reg, stores: st, snapshots: sn, ledger: ledger, opener: o,
 		diagnoser: newQuorumDiagnoser(h, p, quorumLossAfter), jobs: make(map[wal.GroupID]*repairJob),
-		answers: make(chan *repairFrame, answersMax), rebuilt: make(chan *rebuildRequest),
+		answers: make(chan *repairFrame, answersMax), rebuilt: make(chan *rebuildRequest), began: time.Now(),
 	}
 	rp.stranded = newStrandedWatch(p, reg, rp.queue)
 	return rp
@@ -224,6 +227,9 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 		s.closeReplica()
 	case repair.ClearStorage:
 		rp.closeDamaged(s)
+		if isOutgrown(h) {
+			return rp.stores.dropStorage(l)
+		}
 		return rp.stores.clearStorage(l)
 	case repair.KeepStorage:
 		if err := rp.stores.keepAside(l); err != nil {

@@ -22,6 +22,8 @@ type repairFrame struct {
 	// Poll requests or returns a member's Raft membership and log position, to decide whether an in-memory stream can
 	// regain a quorum; see stranded.go.
 	Poll *pollFrame `json:"poll,omitempty"`
+	// Size requests or returns the size of the leader's replica, for a follower with a full disk; see outgrown.go.
+	Size *sizeFrame `json:"size,omitempty"`
 
 	Answer  bool        `json:"answer,omitempty"`
 	Sending bool        `json:"sending,omitempty"` // a snapshot is being sent

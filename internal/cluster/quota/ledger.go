@@ -220,6 +220,19 @@ func (l *Ledger) Relieve(now time.Time) error {
 	return l.release(free, size, now)
 }
 
+// MakeRoomForRecords reports whether the disk has space for a few small files, and releases some of the reserve if needed.
+func (l *Ledger) MakeRoomForRecords(now time.Time) bool {
+	free, size, ok := l.usage()
+	if !ok || free >= ballastAt {
+		return true
+	}
+	if err := l.release(free, size, now); err != nil {
+		l.opts.Logger.Warn("Cannot release reserved disk space", "error", err)
+	}
+	free, _, _ = l.usage()
+	return free >= ballastAt
+}
+
 func (l *Ledger) release(free, size int64, now time.Time) error {
 	freed, err := l.ballast.release(size, now)
 	if freed > 0 {
