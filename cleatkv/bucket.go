@@ -18,7 +18,7 @@
 //
 // # The connection
 //
-// Any number of buckets, locks and views can share a connection. The package sets no handlers, and forces a reconnect
+// Any number of buckets, locks and views can share a connection. The package replaces no handlers, and forces a reconnect
 // only with [SwitchServers]. Domains, API prefixes and timeouts are those of the [jetstream.JetStream]. All types but
 // [Tx] are safe for concurrent use.
 //
@@ -42,6 +42,10 @@ import (
 // Failover is a connection option that notices a hung server within three seconds, which a lock with the default TTL
 // survives, and never stops reconnecting. By default, nats.go needs six minutes to notice, and gives up after about
 // two. Later options override its settings.
+//
+// A server is not taken for hung while a large message is in transit, and a silent address delays a reconnect by only a
+// fraction of a second. Both need Failover's dialer, which wraps one that an earlier option has set, and may call it
+// concurrently. A later [nats.SetCustomDialer] gives up both. A later [nats.ConnectHandler] postpones them until [Open].
 func Failover() nats.Option {
 	return func(o *nats.Options) error {
 		o.PingInterval, o.MaxPingsOut = time.Second, 2
@@ -49,7 +53,8 @@ func Failover() nats.Option {
 		o.IgnoreAuthErrorAbort = true // A server may refuse a valid login for a while, as during a password change.
 		// A write to a hung server blocks once the socket's buffer is full, and blocks the pings with it.
 		o.FlusherTimeout, o.ReconnectOnFlusherError = 5*time.Second, true
-		return dial.Install(o)
+		dial.Prepare(o)
+		return nil
 	}
 }
 
@@ -73,6 +78,7 @@ func Open(ctx context.Context, js jetstream.JetStream, bucket string, options ..
 	if err != nil {
 		return nil, failed("open bucket "+bucket, err)
 	}
+	dial.Attach(js.Conn())
 	b.counters = natskv.NewCounters(b.core)
 	return b, nil
 }

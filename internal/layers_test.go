@@ -28,7 +28,7 @@ const policy = `
 	header < api, broker/msgtrace;
 	broker/msgtrace < broker;
 	sys/panics < broker, cluster/forward;
-	sys/loop < broker, cluster/consistency, cluster/peer, cluster/quota, cluster/transfer, natskv;
+	sys/loop < broker, cluster/consistency, cluster/peer, cluster/quota, cluster/transfer, natskv/dial;
 	fields < storage, wal, cluster/peer;
 	sys/durable < storage, wal, cluster/peer, cluster/transfer, sys/disk;
 

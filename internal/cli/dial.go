@@ -19,16 +19,14 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv/dial"
 )
 
-// An attempt to connect runs alone for silentDelay. It gets loginDelay more if its server has sent anything, because a
-// second login rarely helps on a slow link, and costs a busy cluster another password hash.
-const (
-	silentDelay = 250 * time.Millisecond
-	loginDelay  = 500 * time.Millisecond
-)
+// An attempt to connect runs alone for dial.SilentDelay. It gets loginDelay more if its server has sent anything, because
+// a second login rarely helps on a slow link, and costs a busy cluster another password hash.
+const loginDelay = 500 * time.Millisecond
 
 // connectAny connects to one of a comma-separated list of servers. nats.go tries them in turn, and waits a whole timeout
 // for one that hangs. So while no attempt has ended, connectAny starts further ones, each with another server first, and
-// keeps the first that succeeds. Every attempt has the whole list, which its reconnects need.
+// keeps the first that succeeds. Every attempt has the whole list, which its reconnects need. Package dial races the
+// addresses of a name, and the servers of a reconnect.
 func connectAny(ctx context.Context, dialer proxy.ContextDialer, list string, options []nats.Option) (*nats.Conn, error) {
 	opts := nats.GetDefaultOptions()
 	opts.AsyncErrorCB = func(*nats.Conn, *nats.Subscription, error) {} // The default prints to standard error.
@@ -115,10 +113,11 @@ type attempt struct {
 }
 
 // run connects, and sends the attempt to ended unless it has been abandoned. Nothing waits for an abandoned attempt,
-// because nats.go's DNS lookups cannot be canceled.
+// because its DNS lookups cannot be canceled.
 func (a *attempt) run(opts nats.Options, ended chan<- *attempt) {
 	opts.CustomDialer = a
-	if a.err = dial.Install(&opts); a.err == nil {
+	a.err = dial.Install(&opts)
+	if a.err == nil {
 		a.conn, a.err = opts.Connect()
 	}
 	select {
@@ -133,7 +132,7 @@ func (a *attempt) run(opts nats.Options, ended chan<- *attempt) {
 // overdue returns a channel that receives once, when the next attempt is due.
 func (a *attempt) overdue() <-chan struct{} {
 	due := make(chan struct{}, 1)
-	time.AfterFunc(silentDelay, func() {
+	time.AfterFunc(dial.SilentDelay, func() {
 		var more time.Duration
 		if a.answered.Load() {
 			more = loginDelay
@@ -187,6 +186,9 @@ func (c observedConn) Read(p []byte) (int, error) {
 	}
 	return n, err
 }
+
+// NetConn lets package dial see the socket's send queue.
+func (c observedConn) NetConn() net.Conn { return c.Conn }
 
 // newDialer returns a dialer that connects through the SOCKS proxy, or directly if socks is empty.
 func newDialer(socks string, timeout time.Duration) (proxy.ContextDialer, error) {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/natskv/dial"
 )
 
 const (
@@ -89,8 +91,12 @@ func (a attempt) serving() bool {
 	return last != nil && last.After(a.began) && time.Since(*last) < 2*pingTimeout
 }
 
+// answersPing also accepts any other bytes, because the answer cannot overtake a large message.
 func (a attempt) answersPing(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, a.pingTimeout)
 	defer cancel()
-	return a.conn.FlushWithContext(ctx) == nil
+	before, _ := dial.Received(a.conn.Conn)
+	err := a.conn.FlushWithContext(ctx)
+	after, _ := dial.Received(a.conn.Conn)
+	return err == nil || after > before
 }

@@ -1,0 +1,5 @@
+//go:build !linux && !darwin
+
+package dial
+
+func sendQueue(uintptr) int64 { return 0 }
