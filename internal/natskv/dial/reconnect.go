@@ -154,6 +154,6 @@ func (d *dialer) discard(c *choice) {
 	}
 	d.mu.Unlock()
 	if untaken {
-		c.socket.Close()
+		c.socket.Conn.Close()
 	}
 }
