@@ -133,6 +133,33 @@ type grantsTrial struct {
 	owner               jetstream.KeyValue // the bucket, opened without restrictions
 	config              []byte             // of its stream
 	watcher             string             // a consumer of the owner's
+	service             *modelService
+}
+
+// modelService is an unrestricted client that answers a request for "BUCKET KEY" with that key's value.
+type modelService struct {
+	subject string
+	idle    chan error // receives once for each message without a reply subject, after all earlier answers were applied
+}
+
+func newModelService(t *testing.T, nc *nats.Conn, subj, put string) *modelService {
+	s := &modelService{subj, make(chan error, 1)}
+	_, err := nc.Subscribe(subj, func(m *nats.Msg) {
+		bucket, key, _ := strings.Cut(string(m.Data), " ")
+		switch {
+		case key == "":
+			_ = m.Respond(nil)
+		case m.Reply != "":
+			_ = m.Respond([]byte(modelValue(bucket, key)))
+		default: // A connection's writes are applied in order, and this one fails its condition.
+			last := &nats.Msg{Subject: put + "$KV." + bucket + "." + key, Header: nats.Header{"Nats-Expected-Last-Subject-Sequence": {"0"}}}
+			last.Data = []byte(modelValue(bucket, key))
+			_, err := nc.RequestMsg(last, wait)
+			s.idle <- err
+		}
+	})
+	must(t, errors.Join(err, nc.Flush()))
+	return s
 }
 
 func (x *grantsTrial) stream() string            { return "KV_" + x.bucket }
@@ -239,6 +266,20 @@ func (x *grantsTrial) restore(filter string, err error) error {
 var grantsRequests = map[string]func(x *grantsTrial) (permitted bool, err error){
 	"put": func(x *grantsTrial) (bool, error) {
 		_, err := x.send(x.put+x.subject(x.key), modelValue(x.bucket, x.key))
+		return x.user.may("write", x.bucket, x.key), err
+	},
+	"put as a reply subject": func(x *grantsTrial) (bool, error) {
+		nc, request, before := x.js.Conn(), []byte(x.bucket+" "+x.key), x.revision()
+		err := errors.Join(nc.PublishRequest(x.service.subject, x.put+x.subject(x.key), request), nc.Publish(x.service.subject, request))
+		select {
+		case failed := <-x.service.idle:
+			err = errors.Join(err, failed)
+		case <-x.Done():
+			err = x.Err()
+		}
+		if err == nil && x.revision() == before {
+			err = errors.New("permissions violation: " + x.bucket) // The refusal is asynchronous, and a leaf connection gets none.
+		}
 		return x.user.may("write", x.bucket, x.key), err
 	},
 	"purge": func(x *grantsTrial) (bool, error) {
@@ -530,7 +571,7 @@ func TestClusterGrantsAgainstModel(t *testing.T) {
 			accounts {
 				APP { jetstream: enabled, users: [{user: app, password: pw}, %s]
 					exports: [{service: "$JS.API.>", response_type: stream}, {service: "$KV.>"}, {stream: "_INBOX.>"}, {stream: "changes.>"}] }
-				IMPORTER { users: [%s], imports: [{stream: {account: APP, subject: "_INBOX.>"}}, {stream: {account: APP, subject: "changes.>"}},
+				IMPORTER { users: [{user: importer, password: pw}, %s], imports: [{stream: {account: APP, subject: "_INBOX.>"}}, {stream: {account: APP, subject: "changes.>"}},
 					{service: {account: APP, subject: "$JS.API.>"}, to: "app.api.>"}, {service: {account: APP, subject: "$KV.>"}, to: "app.api.$KV.>"}] }
 			}
 			%s
@@ -538,7 +579,7 @@ func TestClusterGrantsAgainstModel(t *testing.T) {
 			strings.Join(entries, ", "), strings.Join(imported, ", "), settings)
 	})
 	edge := leafServer(t, "edge", nil, fmt.Sprintf(`remotes: [{url: "nats-leaf://app:pw@%s", account: APP}]`, ports[2]),
-		rounds[0].String(), "kv { exclusive_grants: $EXCLUSIVE }", fmt.Sprintf("accounts { APP { users: [%s] } }", strings.Join(entries, ", ")))
+		rounds[0].String(), "kv { exclusive_grants: $EXCLUSIVE }", fmt.Sprintf("accounts { APP { users: [{user: app, password: pw}, %s] } }", strings.Join(entries, ", ")))
 	linkedEdge := leafServer(t, "links", released, "remotes: ["+strings.Join(links, ", ")+"]", "accounts {\n"+strings.Join(linked, "\n")+"\n}")
 
 	ways := []grantsWay{
@@ -552,7 +593,14 @@ func TestClusterGrantsAgainstModel(t *testing.T) {
 	}
 	var buckets [][]grantsTrial
 	for i, way := range ways {
-		buckets = append(buckets, way.buckets(t, hub[i%3]))
+		at, user := hub[0], "app"
+		switch way.name {
+		case "import":
+			user = "importer"
+		case "edge":
+			at = edge
+		}
+		buckets = append(buckets, way.buckets(t, hub[i%3], at.Connect(t, nats.UserInfo(user, "pw"))))
 	}
 	for n, round := range rounds {
 		if n > 0 {
@@ -636,12 +684,14 @@ type grantsWay struct {
 	http         string // if set, the address of the HTTP API
 }
 
-// buckets creates the way's buckets, and returns a trial for each that lacks only the user and the keys.
-func (way *grantsWay) buckets(t *testing.T, hub *process.Server) (trials []grantsTrial) {
+// buckets creates the way's buckets, and returns a trial for each that lacks only the user and the keys. The
+// way's modelService runs on the given connection.
+func (way *grantsWay) buckets(t *testing.T, hub *process.Server, nc *nats.Conn) (trials []grantsTrial) {
 	admin, err := jetstream.New(hub.Connect(t, nats.UserInfo("app", "pw")))
 	must(t, err)
+	service := newModelService(t, nc, "changes.service-"+way.name, strings.TrimPrefix(way.prefix+".", "."))
 	for _, bucket := range []string{"shop-" + way.name, "conf-" + way.name} {
-		x := grantsTrial{Context: testContext(t), bucket: bucket, api: "$JS.API.", watcher: "theirs"}
+		x := grantsTrial{Context: testContext(t), bucket: bucket, api: "$JS.API.", watcher: "theirs", service: service}
 		if way.prefix != "" {
 			x.api, x.put = way.prefix+".", way.prefix+"."
 		}
@@ -681,7 +731,8 @@ func (way *grantsWay) run(t *testing.T, r *rand.Rand, buckets []grantsTrial, rou
 				defer cancel()
 				_, err := nc.RequestWithContext(short, x.api+"DIRECT.GET."+x.stream()+"."+x.subject("probe"), nil)
 				_, info := js.AccountInfo(short)
-				return err == nil && info == nil
+				_, service := nc.RequestWithContext(short, x.service.subject, nil)
+				return err == nil && info == nil && service == nil
 			})
 		}
 		for _, request := range slices.Repeat(slices.Sorted(maps.Keys(requests)), len(grantsRequests)/len(requests)) {

@@ -15,6 +15,7 @@ type Account struct {
 	broker  *Broker
 	subs    subject.Trie[*Sub]
 	watches subject.Trie[*watch] // Keyed by the watched subject.
+	detours subject.Trie[*Sub]   // the subscriptions that have Sub.leadsTo
 	clients atomic.Int64
 	work    atomic.Int64 // unfinished, in all of the account's WorkQueues
 	unread  unreadBudget
@@ -60,6 +61,9 @@ func (a *Account) insert(s *Sub) { a.insertWith(s, a.interestChanged) }
 func (a *Account) remove(s *Sub) { a.removeWith(s, a.interestChanged) }
 
 func (a *Account) insertWith(s *Sub, changed func(subj string)) {
+	if s.leadsTo != nil {
+		a.detours.Insert(s.subject, s.queue, s)
+	}
 	a.subs.Insert(s.subject, s.queue, s)
 	a.broker.counters.inserts.Add(1)
 	a.announce(s, 1)
@@ -80,6 +84,9 @@ func (a *Account) insertWith(s *Sub, changed func(subj string)) {
 func (a *Account) removeWith(s *Sub, changed func(subj string)) {
 	if !a.subs.Remove(s.subject, s.queue, s) {
 		return
+	}
+	if s.leadsTo != nil {
+		a.detours.Remove(s.subject, s.queue, s)
 	}
 	a.broker.counters.removes.Add(1)
 	a.announce(s, -1)

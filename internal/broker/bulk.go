@@ -16,9 +16,12 @@ type Bulk struct {
 func (a *Account) Bulk() *Bulk { return &Bulk{account: a} }
 
 // SubscribeTraced is like Account.Subscribe, for a handler that records its own outcome in a message's Trace. The
-// handler must respect Trace.Only.
-func (b *Bulk) SubscribeTraced(subj string, fn func(*Msg)) *Sub {
+// handler must respect Trace.Only. bucket says that it stores the messages in a bucket; see Client.MayName.
+func (b *Bulk) SubscribeTraced(subj string, bucket bool, fn func(*Msg)) *Sub {
 	s := &Sub{account: b.account, subject: subj, fn: fn, traces: true}
+	if bucket && !namesJetStream(subj) {
+		s.leadsTo = b.account.leadsToBucket
+	}
 	b.account.insertWith(s, b.changed)
 	return s
 }

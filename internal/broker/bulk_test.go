@@ -21,7 +21,7 @@ func TestBulkNotifiesWatchesOfManyWildcardsOnce(t *testing.T) {
 	var subs []*Sub
 	bulk := a.Bulk()
 	for i := range n {
-		subs = append(subs, bulk.SubscribeTraced(fmt.Sprint("d.*.", i), func(*Msg) {}))
+		subs = append(subs, bulk.SubscribeTraced(fmt.Sprint("d.*.", i), false, func(*Msg) {}))
 	}
 	expect("before End", bulkWildcardsMax)
 	bulk.End()

@@ -13,6 +13,8 @@ type Guard interface {
 	Admit(c *Client, subj string, header, data []byte) Verdict
 	// AdmitImported authorizes a message of any client that a service import passes to another account.
 	AdmitImported(c *Client, in *Account, subj string, header, data []byte) Verdict
+	// Delegates reports whether a client may have somebody else send a message to a subject of JetStream in an account.
+	Delegates(c *Client, in *Account, subj string) bool
 	// Shows reports whether a client with grants may receive a message.
 	Shows(to Recipient, m *Msg) bool
 	// Succeeds reports whether a client with grants may receive what another user's durable consumer pushes to a subject.

@@ -22,7 +22,7 @@ type serviceImport struct {
 }
 
 func (im *serviceImport) subscribe() *Sub {
-	s := &Sub{account: im.here, subject: im.mapping.here, relay: im.request}
+	s := &Sub{account: im.here, subject: im.mapping.here, relay: im.request, leadsTo: im.leadsTo}
 	im.here.insert(s)
 	return s
 }
@@ -156,6 +156,7 @@ func (r *answers) answer(d *delivery) bool {
 	d.own()
 	m := *d.msg
 	m.origin, m.foreign = origin{}, d.from != nil
+	m.confineReply(m.Account, w.account)
 	to, reach := SplitAddress(w.reply)
 	if m.Subject == d.to {
 		m.Subject = to
@@ -228,7 +229,7 @@ func (a *Account) shadow(s *Sub) {
 		if !ok || s.within(im.there) {
 			continue
 		}
-		made = append(made, &Sub{account: im.there, subject: to, queue: s.queue, shadowOf: s, relay: im.pass(s)})
+		made = append(made, &Sub{account: im.there, subject: to, queue: s.queue, shadowOf: s, relay: im.pass(s), leadsTo: im.leadsTo(s)})
 	}
 	if len(made) > 0 {
 		if a.imports.shadows == nil {
@@ -275,6 +276,7 @@ func (im *streamImport) pass(s *Sub) func(*delivery) bool {
 		}
 		d.own()
 		m := *d.msg
+		m.confineReply(im.there, s.account)
 		m.Account, m.foreign = s.account, d.from != nil
 		if m.Subject == d.to {
 			m.Subject = to

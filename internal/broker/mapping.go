@@ -119,6 +119,29 @@ func (a *Account) Resolve(name string) string {
 	if m := a.names.mapped.Load(); m != nil {
 		name = resolveIn(*m, name)
 	}
+	return a.unalias(name)
+}
+
+// resolveAll appends each subject that Resolve may return for a name, because a mapping can choose at random.
+func (a *Account) resolveAll(names []string, name string) []string {
+	var m *mappingTo
+	if list := a.names.mapped.Load(); list != nil {
+		m = mappingOf(*list, name)
+	}
+	if m == nil {
+		return append(names, a.unalias(name))
+	}
+	for _, w := range m.to {
+		to := name
+		if w.transform != nil {
+			to, _ = w.transform.Apply(name, rand.Uint64())
+		}
+		names = append(names, a.unalias(to))
+	}
+	return names
+}
+
+func (a *Account) unalias(name string) string {
 	if m := a.names.aliases.Load(); m != nil {
 		if to := resolveIn(*m, name); to != name && !a.Imported(name) { // Another account may be reached by that name.
 			return to
@@ -127,27 +150,34 @@ func (a *Account) Resolve(name string) string {
 	return name
 }
 
-func resolveIn(list []mappingTo, name string) string {
+// mappingOf returns the first mapping that matches a name, or nil.
+func mappingOf(list []mappingTo, name string) *mappingTo {
 	for i := range list {
-		m := &list[i]
-		if !strings.HasPrefix(name, m.start) || !subject.Match(m.source, name) {
-			continue
+		if m := &list[i]; strings.HasPrefix(name, m.start) && subject.Match(m.source, name) {
+			return m
 		}
-		n := 0
-		if m.to[0].until < 100 {
-			n = rand.IntN(100)
-		}
-		for _, w := range m.to {
-			switch {
-			case n >= w.until:
-			case w.transform == nil:
-				return name
-			default:
-				to, _ := w.transform.Apply(name, rand.Uint64())
-				return to
-			}
-		}
-		return "" // Lost.
 	}
-	return name
+	return nil
+}
+
+func resolveIn(list []mappingTo, name string) string {
+	m := mappingOf(list, name)
+	if m == nil {
+		return name
+	}
+	n := 0
+	if m.to[0].until < 100 {
+		n = rand.IntN(100)
+	}
+	for _, w := range m.to {
+		switch {
+		case n >= w.until:
+		case w.transform == nil:
+			return name
+		default:
+			to, _ := w.transform.Apply(name, rand.Uint64())
+			return to
+		}
+	}
+	return "" // Lost.
 }

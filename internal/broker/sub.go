@@ -49,6 +49,9 @@ type Sub struct {
 	relay    func(*delivery) bool
 	shadowOf *Sub // What a stream import made this subscription for.
 
+	// leadsTo is set if messages can reach the JetStream API or a bucket from here although their subject does not show it.
+	leadsTo leadsTo
+
 	remote Remote  // The server that the subscription stands for interest on.
 	beyond *Beyond // What is there, if a leaf connection leads there,
 	direct bool    // and that is this server's own.

@@ -87,16 +87,12 @@ func (c *conn) tooLarge(op *wire.Op) {
 
 // route sends a message on its way, if the client may.
 func (c *conn) route(op *wire.Op, t *msgtrace.Trace) {
-	if len(op.Reply) > 3 && (op.Reply[0] == '_' || op.Reply[0] == '$') {
-		for _, prefix := range reservedReplies {
-			if bytes.HasPrefix(op.Reply, prefix) {
-				text := `Permissions Violation for Publish with Reply of "` + string(op.Reply) + `"`
-				t.Refuse(text)
-				c.client.SendErr(&c.batch, text)
-				c.refused("Publish Violation - Reply", string(op.Reply), "")
-				return
-			}
-		}
+	if isReservedReply(op.Reply) || !c.client.MayName(op.Reply) {
+		text := `Permissions Violation for Publish with Reply of "` + string(op.Reply) + `"`
+		t.Refuse(text)
+		c.client.SendErr(&c.batch, text)
+		c.refused("Publish Violation - Reply", string(op.Reply), "")
+		return
 	}
 	if bytes.HasPrefix(op.Subject, reservedSubjects) && !c.inSystemAccount() {
 		text := `Permissions Violation for Publish to "` + string(op.Subject) + `"`
@@ -116,6 +112,18 @@ func (c *conn) route(op *wire.Op, t *msgtrace.Trace) {
 	} else if c.relayed {
 		c.noteWatchRequest(op.Subject)
 	}
+}
+
+func isReservedReply(reply []byte) bool {
+	if len(reply) <= 3 || reply[0] != '_' && reply[0] != '$' {
+		return false
+	}
+	for _, prefix := range reservedReplies {
+		if bytes.HasPrefix(reply, prefix) {
+			return true
+		}
+	}
+	return false
 }
 
 func (c *conn) subscribe(op *wire.Op) bool {

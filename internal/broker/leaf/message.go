@@ -26,7 +26,7 @@ func (c *conn) receive(op *wire.LeafOp) {
 		return
 	}
 	m.Subject = cmp.Or(m.Subject, m.To)
-	m.PrivateReply = c.perms.needsPrivateReply(m.Reply) || c.perms.isLocalOnly(m.Reply)
+	m.PrivateReply = c.perms.needsPrivateReply(m.Reply) || c.perms.isLocalOnly(m.Reply) || !c.perms.mayName(c.client, m.Reply)
 	c.setQueues(&m, op.Queues)
 	if m.Resolved == m.To {
 		c.route(&c.out, &m)

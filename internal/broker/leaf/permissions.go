@@ -107,6 +107,18 @@ func (p *permissions) isLocalOnly(reply string) bool {
 	return strings.HasPrefix(reply, "$") && (!p.localReceive.allows(reply) || strings.HasPrefix(reply, "$JS.API."))
 }
 
+// mayName is broker.Client.MayName for the remote. A reply subject that fails is replaced instead of refused, because it
+// may name a bucket on the remote's own side.
+func (p *permissions) mayName(c *broker.Client, reply string) bool {
+	if reply == "" || p.user == nil && p.receive.allow == nil && p.receive.deny == nil {
+		return true
+	}
+	return c.MayNameIf(reply, func(resolved string) bool {
+		return p.receive.allows(reply) && p.user.Lists().CanPublish(reply) && !p.user.DeniesPublish(resolved) &&
+			!p.receiveKeys.Admit(reply, nil, nil).Refused
+	})
+}
+
 // mayPublish reports whether the remote may publish to subj. resolved is subj after the account's subject mappings have
 // been applied.
 func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {

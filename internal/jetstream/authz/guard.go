@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/auth/grant"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/header"
 )
@@ -65,6 +66,22 @@ func (g Guard) AdmitImported(c *broker.Client, in *broker.Account, name string, 
 		return v
 	}
 	return broker.Verdict{Decided: true, Header: r.Header, Data: r.Wrap(r.Body)}
+}
+
+// Delegates reports whether a client may name a subject of JetStream as its reply subject. The caller has checked the
+// subject permissions. The answer is unknown and will carry no Restriction, so the client must be permitted the request
+// in its widest form, without a body, and without being narrowed.
+func (g Guard) Delegates(c *broker.Client, in *broker.Account, subj string) bool {
+	r, ok := Parse(subj, nil, nil)
+	if !ok || r.kind == nil && !r.extension() { // See AdmitImported.
+		return true
+	}
+	by := clientIn(c, in, g.Domain)
+	by.remote = g.remoteAPI(in, subj)
+	if r.extent == some && r.action == grant.Write && by.Writable(r.bucket) != "" {
+		return false // The handler limits a lease request to its sender's keys.
+	}
+	return by.Decide(&r) == nil && r.none() && len(r.Header) == 0 && len(r.Body) == 0
 }
 
 // remoteAPI returns Sender.remote for a request or put. It returns "" for other messages, and for those that are handled

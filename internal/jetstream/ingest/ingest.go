@@ -126,7 +126,7 @@ func (g *Handler) listen(subjects []string) {
 	g.subs = make([]*broker.Sub, len(subjects))
 	for i, subj := range subjects {
 		if wanted[subj] == nil {
-			wanted[subj] = bulk.SubscribeTraced(subj, g.publish)
+			wanted[subj] = bulk.SubscribeTraced(subj, g.bucket, g.publish)
 		}
 		g.subs[i] = wanted[subj]
 	}
