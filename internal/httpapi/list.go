@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -91,15 +89,15 @@ type bucketRecord struct {
 func (c *call) listBuckets() error {
 	ctx, cancel := context.WithTimeout(c.ctx, c.h.Timeout)
 	defer cancel()
-	buckets, streams := []bucketRecord{}, c.js.StreamNames(ctx)
-	for stream := range streams.Name() {
+	streams, err := natskv.APIOf(c.js).AllStreamNames(ctx)
+	if err != nil {
+		return err
+	}
+	buckets := []bucketRecord{}
+	for _, stream := range streams {
 		if name, ok := kv.BucketName(stream); ok && kv.ValidBucket(name) {
 			buckets = append(buckets, bucketRecord{name})
 		}
 	}
-	if err := streams.Err(); err != nil {
-		return err
-	}
-	slices.SortFunc(buckets, func(a, b bucketRecord) int { return strings.Compare(a.Bucket, b.Bucket) })
 	return c.writeListing(map[string][]bucketRecord{"buckets": buckets})
 }

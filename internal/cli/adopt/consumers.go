@@ -22,7 +22,7 @@ type consumerInfo struct {
 
 // durables lists the durable consumers of a stream. Ephemeral consumers are not migrated.
 func (s *Side) durables(ctx context.Context, name string) ([]*consumerInfo, error) {
-	all, err := listAll[*consumerInfo](ctx, s, "CONSUMER.LIST."+name)
+	all, err := listAll(ctx, s, "CONSUMER.LIST."+name, func(c *consumerInfo) string { return c.Name })
 	return slices.DeleteFunc(all, func(c *consumerInfo) bool { return c.Config.Durable == "" }), err
 }
 

@@ -45,7 +45,7 @@ func missingOnOldSide(ctx context.Context, from, to *Side, wanted []string) (mis
 	if err != nil {
 		return nil, err
 	}
-	streams, err := listAll[info](ctx, to, "STREAM.LIST")
+	streams, err := listAll(ctx, to, "STREAM.LIST", func(i info) string { return i.Config.name() })
 	if err != nil {
 		return nil, fmt.Errorf("new side: %w", err)
 	}

@@ -92,25 +92,20 @@ func (s *Side) info(ctx context.Context, name string, deleted bool) (*info, erro
 
 // names lists the names of all streams.
 func (s *Side) names(ctx context.Context) ([]string, error) {
-	return listAll[string](ctx, s, "STREAM.NAMES")
+	return listAll(ctx, s, "STREAM.NAMES", func(name string) string { return name })
 }
 
 // listAll returns the streams or consumers on all pages of a listing.
-func listAll[T any](ctx context.Context, s *Side, subject string) (all []T, err error) {
-	for {
+func listAll[T any](ctx context.Context, s *Side, subject string, name func(T) string) ([]T, error) {
+	return natskv.ListAll(name, func(offset int) ([]T, int, error) {
 		var page struct {
 			Total     int `json:"total"`
 			Streams   []T `json:"streams"`
 			Consumers []T `json:"consumers"`
 		}
-		if err := s.request(ctx, subject, map[string]int{"offset": len(all)}, &page); err != nil {
-			return nil, err
-		}
-		items := append(page.Streams, page.Consumers...)
-		if all = append(all, items...); len(all) >= page.Total || len(items) == 0 {
-			return all, nil
-		}
-	}
+		err := s.request(ctx, subject, map[string]int{"offset": offset}, &page)
+		return append(page.Streams, page.Consumers...), page.Total, err
+	})
 }
 
 // inFlight bounds the number of concurrent API requests. It is well below the number at which a server starts to drop

@@ -67,6 +67,9 @@ func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, e
 	if err := w.visitAll(ctx, v, outcomes, func(string) bool { return true }); err != nil {
 		return nil, err
 	}
+	if w.head.Follow {
+		w.dropDeleted(ctx, v, outcomes)
+	}
 	m, failures := w.describe(v, outcomes)
 	w.surveyed = surveyed
 	if len(failures) == len(outcomes) && len(failures) > 0 && !w.head.Follow {
@@ -110,7 +113,7 @@ func (w *writer) surveyAgain(ctx context.Context, v *survey, outcomes map[string
 	}) {
 		return nil
 	}
-	next, err := w.source.survey(ctx, w.head.Selection)
+	next, err := w.survey(ctx)
 	if err == nil && !w.owns(next) {
 		return errOwnerChanged
 	}
@@ -129,6 +132,30 @@ func (w *writer) surveyAgain(ctx context.Context, v *survey, outcomes map[string
 		v.time = next.time
 	}
 	return ctx.Err()
+}
+
+// dropDeleted removes the outcomes of streams that failed because they were deleted during the checkpoint, which then
+// records the deletion. Otherwise no checkpoint would be complete while a client keeps deleting short-lived buckets.
+func (w *writer) dropDeleted(ctx context.Context, v *survey, outcomes map[string]*outcome) {
+	var failed []string
+	for name, o := range outcomes {
+		if o.err != nil && v.streams[name] != nil {
+			failed = append(failed, name)
+		}
+	}
+	if len(failed) == 0 {
+		return
+	}
+	next, err := w.survey(ctx)
+	if err != nil || !w.owns(next) || len(next.streams) == 0 { // See Follower.step.
+		return
+	}
+	for _, name := range failed {
+		if _, exists := next.streams[name]; !exists {
+			delete(outcomes, name)
+			delete(w.delayed, name)
+		}
+	}
 }
 
 // visitAll backs up the selected streams that have no result yet. It returns an error only if the backup target fails.

@@ -229,7 +229,7 @@ func (f *Follower) newWriter() *writer {
 func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	began := time.Now() // Log time may be ahead of this clock, which would hide the backup's age.
 	failover := w.source.API().Attempt()
-	v, err := w.source.survey(ctx, f.Selection)
+	v, err := w.survey(ctx)
 	switch {
 	case err != nil:
 		failover(err, true)

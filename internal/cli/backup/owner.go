@@ -63,6 +63,9 @@ func (w *writer) identify(ctx context.Context, c *catalog, v *survey) error {
 	}
 	if len(heads) > 0 && heads[0].Owner != v.owner {
 		line, err := w.store.timeline(ctx, c, heads[0])
+		if err == nil && v.named { // The stream in common need not be a selected one.
+			v, err = w.source.survey(ctx, h.Selection)
+		}
 		switch {
 		case asDamage(err) != nil:
 		case err != nil:

@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -65,60 +64,6 @@ func (s source) list(ctx context.Context, offset int) (*page, error) {
 // origin returns the cluster's identity and time. It requests a page beyond the end of the stream list, so the server
 // reads no stream.
 func (s source) origin(ctx context.Context) (*page, error) { return s.list(ctx, math.MaxInt32) }
-
-// survey is the state of an account's streams.
-type survey struct {
-	streams map[string]*api.StreamInfo // nil if the stream exists but its state is unknown
-	time    time.Time                  // every state is at least this recent
-	owner   Owner
-	created map[string]time.Time // of all streams whose state is known, selected or not
-}
-
-func (s source) survey(ctx context.Context, selection []string) (*survey, error) {
-	v := &survey{streams: map[string]*api.StreamInfo{}, created: map[string]time.Time{}}
-	began, seen := time.Now().UTC(), map[string]bool{}
-	for offset, total := 0, -1; offset != total; {
-		page, err := s.list(ctx, offset)
-		if err != nil {
-			return nil, err
-		}
-		v.owner = page.owner()
-		if offset == 0 && !page.Origin.Time.IsZero() {
-			began = page.Origin.Time
-		}
-		for _, name := range page.Missing {
-			seen[name] = true
-			if selects(selection, name) {
-				v.streams[name] = nil
-			}
-		}
-		for _, info := range page.Streams {
-			if v.time.IsZero() || info.TimeStamp.Before(v.time) {
-				v.time = info.TimeStamp
-			}
-			name := info.Config.Name
-			v.created[name] = info.Created
-			seen[name] = true
-			if !selects(selection, name) || info.Config.Restoring() {
-				continue
-			}
-			v.streams[name] = info
-			if info.Cluster != nil && info.Cluster.Leader == "" {
-				v.streams[name] = nil // A replica without a leader may be stale.
-			}
-		}
-		n := len(page.Streams) + len(page.Missing)
-		offset += n
-		if total >= 0 && page.Total != total || len(seen) != offset || n == 0 && offset != page.Total {
-			return nil, errors.New("list streams: the list changed while it was read")
-		}
-		total = page.Total
-	}
-	if v.time.IsZero() {
-		v.time = began
-	}
-	return v, nil
-}
 
 // snapshot is a reader for a consistent copy of a stream, which the server sends in chunks.
 type snapshot struct {

@@ -42,6 +42,7 @@ type writer struct {
 	buffered *atomic.Int64
 	surveyed time.Time // when the previous checkpoint listed the streams
 	alone    bool      // the target had no other backup
+	mustList bool      // the user may not request the info of the selected streams
 	previous time.Time // the end of the backup that this one could not continue
 	reason   string    // why that backup could not be continued
 
@@ -98,7 +99,7 @@ func normalize(selection []string) []string {
 func (s *Store) Create(ctx context.Context, session *cli.Session, o Options) (*Summary, error) {
 	w := s.newWriter(session, o, false)
 	defer w.close()
-	v, err := w.source.survey(ctx, w.head.Selection)
+	v, err := w.survey(ctx)
 	if err != nil {
 		return nil, err
 	}

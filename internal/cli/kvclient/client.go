@@ -35,24 +35,14 @@ func (c Client) Request(ctx context.Context, subject string, body, into any) err
 
 // BucketNames lists the buckets, sorted by name.
 func (c Client) BucketNames(ctx context.Context) ([]string, error) {
+	streams, err := c.API().AllStreamNames(ctx)
 	var names []string
-	for offset := 0; ; {
-		var page struct {
-			Total   int      `json:"total"`
-			Streams []string `json:"streams"`
-		}
-		err := c.Request(ctx, "STREAM.NAMES", map[string]int{"offset": offset}, &page)
-		for _, stream := range page.Streams {
-			if name, ok := kv.BucketName(stream); ok {
-				names = append(names, name)
-			}
-		}
-		offset += len(page.Streams)
-		if offset >= page.Total || len(page.Streams) == 0 {
-			slices.Sort(names)
-			return names, err
+	for _, stream := range streams {
+		if name, ok := kv.BucketName(stream); ok {
+			names = append(names, name)
 		}
 	}
+	return names, err
 }
 
 // KeysWithPrefix returns up to limit keys that start with prefix, sorted. The server filters by the complete

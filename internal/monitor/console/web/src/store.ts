@@ -61,16 +61,18 @@ interface ListPage {
 
 /** listStreams sends the requests itself, because the client's lister omits unavailable streams. */
 export async function listStreams(): Promise<Listing> {
-  const streams: StreamInfo[] = [];
-  const unavailable: string[] = [];
+  const found = new Map<string, StreamInfo | undefined>();
   for (let offset = 0, total = 1; offset < total; ) {
     const p = (await now().nc.request("$JS.API.STREAM.LIST", JSON.stringify({ offset }), { timeout: 10_000 })).json<ListPage>();
     if (p.error) throw new Error(p.error.description);
-    streams.push(...(p.streams ?? []));
-    unavailable.push(...(p.missing ?? []));
+    for (const s of p.streams ?? []) found.set(s.config.name, s);
+    for (const name of p.missing ?? []) found.set(name, undefined);
     offset += p.limit || Infinity;
     total = p.total;
+    if (offset < total) offset -= p.limit >> 3; // Pages overlap, because a deletion shifts the later ones.
   }
+  const streams = [...found.values()].filter((s) => s !== undefined);
+  const unavailable = [...found.keys()].filter((name) => !found.get(name));
   return { streams: streams.sort((a, b) => compare(a.config.name, b.config.name)), unavailable: unavailable.sort() };
 }
 
