@@ -67,6 +67,12 @@ func Explain(err error, bucket, key string) error {
 	if errors.As(err, &api) && api.ErrorCode == 10002 && (strings.Contains(api.Description, auxiliaryCause) || strings.Contains(api.Description, watchersCause)) {
 		return advise(cli.ExitCode(err), err.Error(), auxiliaryHint)
 	}
+	if errors.As(err, &api) && api.ErrorCode == 10005 && strings.Contains(api.Description, reservedCause) {
+		if api.Description == noPeersText+reservedCause {
+			return advise(cli.ExitCode(err), err.Error(), reservedHint)
+		}
+		return advise(cli.ExitCode(err), err.Error(), reservedHint, apiHints[api.ErrorCode])
+	}
 	if errors.As(err, &api) && apiHints[api.ErrorCode] != "" {
 		return advise(cli.ExitCode(err), err.Error(), strings.ReplaceAll(apiHints[api.ErrorCode], "BUCKET", cli.Words(cmp.Or(bucket, "BUCKET"))))
 	}
@@ -95,12 +101,22 @@ const (
 		"remove some as the error says, or raise the account's max_file or max_mem above 64 MiB and above its current value"
 )
 
+// Error 10005 lists the reasons why servers cannot take a bucket after noPeersText.
+const (
+	noPeersText   = "no suitable peers for placement"
+	reservedCause = ", insufficient storage"
+	reservedHint  = "a bucket's size limit reserves that much storage, even while it is empty: " +
+		"lower --max-bucket-size of this bucket or of others, or raise max_file or max_mem"
+)
+
 // apiHints maps API error codes to advice. BUCKET stands for the bucket's name.
 var apiHints = map[jetstream.ErrorCode]string{
 	10002: "nothing was written; the account has reached its storage limit: purge keys, shrink a retention window (it keeps deleted values), or raise the limit",
 	10005: "too few servers are available or have the placement tags: cleat cluster status",
 	10008: "the bucket has no leader, and nothing was changed; try again, or see which servers are down: cleat cluster status",
 	10023: "nothing was written; the server's disk is full, or max_file, max_mem or its memory limit is reached: purge keys, shrink a retention window, or add capacity",
+	10028: reservedHint,
+	10047: reservedHint,
 	10054: "raise the bucket's value size limit: cleat kv edit BUCKET --max-value-size SIZE",
 	10074: "this server is standalone: add BUCKET without --replicas, or connect to a cluster",
 	10077: "the bucket is full, and even a delete needs room for its marker; raise the limit: cleat kv edit BUCKET --max-bucket-size SIZE",

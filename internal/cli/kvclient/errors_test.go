@@ -24,3 +24,17 @@ func TestHintNamesTheExceededLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestHintNamesWhyNoServerFits(t *testing.T) {
+	for description, want := range map[string][2]bool{
+		"no suitable peers for placement, insufficient storage":               {true, false},
+		"no suitable peers for placement, peer offline, insufficient storage": {true, true},
+		"no suitable peers for placement, peer offline":                       {false, true},
+	} {
+		e, _ := errors.AsType[*cli.Error](Explain(&jetstream.APIError{Code: 400, ErrorCode: 10005, Description: description}, "b", ""))
+		hints := strings.Join(e.Hints, "\n")
+		if got := [2]bool{strings.Contains(hints, "--max-bucket-size"), strings.Contains(hints, "too few servers")}; got != want {
+			t.Errorf("%s: got the hints %q", description, hints)
+		}
+	}
+}
