@@ -30,6 +30,13 @@ func (c *call) actionFields(more ...any) []any {
 	return append(all, more...)
 }
 
+// logCreation logs who created or restored the request's stream, if it is a bucket.
+func (c *call) logCreation() {
+	if kv.IsBucket(c.name()) {
+		c.svc.log.Info("Created a bucket", c.actionFields()...)
+	}
+}
+
 // logEdit logs who reconfigured or promoted a bucket.
 func (c *call) logEdit(old, updated *api.StreamConfig) {
 	if old == nil || !kv.IsBucket(old.Name) {
