@@ -145,6 +145,15 @@ func TestCounter(t *testing.T) {
 }
 
 // A stream sums its sources' counters and its own increments, even if it misses some of the sources' messages.
+// The expected bytes are those of json.Marshal in Go 1.26.
+func TestCounterSourcesEncodeAlikeInEveryBuild(t *testing.T) {
+	c := tally{seen: map[string]map[string]string{"O": {"z\xff\xc3.\ufffd": "-1", `a"<é`: "2"}, "A": {}, "N": nil}}
+	want := `{"A":{},"N":null,"O":{"a\"\u003cé":"2","z\ufffd\ufffd.` + "\ufffd" + `":"-1"}}`
+	if got := string(c.encodeSeen()); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
 func TestCounterOfSources(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"allow_msg_counter":true,"sources":[{"name":"O"},{"name":"P"}]}`)

@@ -3,8 +3,11 @@ package stream
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math/big"
+	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
@@ -99,8 +102,8 @@ func (c *tally) increment(p *publish, r *Result) *api.Error {
 		p.header = header.RemoveFirst(p.header, hdrCounterSources)
 	}
 	if len(c.seen) > 0 {
-		seen, err := json.Marshal(c.seen)
-		if err != nil || len(seen) > seenBytesMax || len(p.header)+len(seen) > headerBytesMax-len(hdrCounterSources)-len(": \r\n") {
+		seen := c.encodeSeen()
+		if len(seen) > seenBytesMax || len(p.header)+len(seen) > headerBytesMax-len(hdrCounterSources)-len(": \r\n") {
 			return api.ErrHeaderExceedsMaximum
 		}
 		p.header = header.Add(p.header, hdrCounterSources, string(seen))
@@ -108,6 +111,43 @@ func (c *tally) increment(p *publish, r *Result) *api.Error {
 	r.Value = c.total.Add(c.total, by).String()
 	p.data = []byte(`{"val":"` + r.Value + `"}`)
 	return nil
+}
+
+// encodeSeen returns seen as JSON. A subject may contain invalid UTF-8, which json.Marshal escapes only before Go 1.27,
+// but every build must store the same bytes.
+func (c *tally) encodeSeen() []byte {
+	return appendObject(nil, c.seen, func(b []byte, totals map[string]string) []byte { return appendObject(b, totals, appendQuoted) })
+}
+
+func appendObject[V any](b []byte, members map[string]V, appendValue func([]byte, V) []byte) []byte {
+	if members == nil {
+		return append(b, "null"...)
+	}
+	b = append(b, '{')
+	for i, name := range slices.Sorted(maps.Keys(members)) {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = appendValue(append(appendQuoted(b, name), ':'), members[name])
+	}
+	return append(b, '}')
+}
+
+// appendQuoted appends a JSON string, with an escape for each invalid byte.
+func appendQuoted(b []byte, s string) []byte {
+	unquoted := func(valid string) []byte {
+		text := appendJSON(nil, valid)
+		return text[1 : len(text)-1]
+	}
+	b = append(b, '"')
+	from := 0
+	for i, r := range s {
+		if r == utf8.RuneError && !strings.HasPrefix(s[i:], "\ufffd") {
+			b = append(append(b, unquoted(s[from:i])...), `\ufffd`...)
+			from = i + 1
+		}
+	}
+	return append(append(b, unquoted(s[from:])...), '"')
 }
 
 // since returns how much a source stream's counter has changed: the total in p minus the last total received from that
