@@ -25,13 +25,8 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-const (
-	// inboxHeader is the HTTP header that sets a custom inbox prefix, for a user who may not subscribe to _INBOX.
-	inboxHeader = "Cleat-Inbox-Prefix"
-
-	// transferTimeout bounds the reading of a request body and each write of a response.
-	transferTimeout = 30 * time.Second
-)
+// inboxHeader is the HTTP header that sets a custom inbox prefix, for a user who may not subscribe to _INBOX.
+const inboxHeader = "Cleat-Inbox-Prefix"
 
 // Handler is the HTTP API.
 type Handler struct {
@@ -75,7 +70,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// Both deadlines fail only on a closed connection.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 	if r.ContentLength != 0 {
-		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(transferTimeout))
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(pieceTimeout))
 	}
 	if err := h.serve(w, r); err != nil && !retryEventSource(w, r, err) {
 		writeError(w, err)

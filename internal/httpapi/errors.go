@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -102,14 +101,6 @@ func writeError(w http.ResponseWriter, err error) {
 
 func writeJSON(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
-	limitWrite(w)
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(body) // An error means that the client has disconnected.
-}
-
-// limitWrite sets a deadline for the next write of the HTTP response, so that a client that stops reading cannot block
-// the handler.
-func limitWrite(w http.ResponseWriter) {
-	// If this fails, the next write fails too.
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(transferTimeout))
+	_ = json.NewEncoder(pieceWriter{w}).Encode(body) // An error means that the client has disconnected.
 }

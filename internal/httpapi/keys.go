@@ -50,8 +50,7 @@ func (c *call) get() error {
 	c.w.Header().Set("Content-Type", "application/octet-stream")
 	c.w.Header().Set("Content-Disposition", "attachment")
 	c.w.Header().Set("Content-Length", strconv.Itoa(len(e.Value)))
-	limitWrite(c.w)
-	_, _ = c.w.Write(e.Value) // An error means that the client has disconnected.
+	_, _ = pieceWriter{c.w}.Write(e.Value) // An error means that the client has disconnected.
 	return nil
 }
 
@@ -68,7 +67,7 @@ func (c *call) readBody(what, bound string, limit int64) ([]byte, error) {
 	if encoding := c.r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" || c.r.Header.Get("Content-Range") != "" {
 		return nil, failf(http.StatusBadRequest, "Content-Encoding and Content-Range are not supported: send the whole value as it is")
 	}
-	body, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, limit))
+	body, err := io.ReadAll(&pieceReader{body: http.MaxBytesReader(c.w, c.r.Body, limit), w: c.w})
 	if errors.As(err, new(*http.MaxBytesError)) {
 		return nil, failf(http.StatusRequestEntityTooLarge, "%s exceeds %s of %d bytes", what, bound, limit)
 	} else if err != nil {

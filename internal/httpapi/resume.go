@@ -82,7 +82,6 @@ func retryEventSource(w http.ResponseWriter, r *http.Request, err error) bool {
 		return false
 	}
 	w.Header().Set("Content-Type", eventStream)
-	limitWrite(w)
-	_, _ = w.Write([]byte(": unavailable\nretry: 1000\n\n")) // An error means that the client has disconnected.
+	_, _ = pieceWriter{w}.Write([]byte(": unavailable\nretry: 1000\n\n")) // An error means that the client has disconnected.
 	return true
 }

@@ -85,5 +85,9 @@ type relayed struct {
 
 func (r relayed) RemoteAddr() net.Addr { return r.remote }
 
+// SetWriteDeadline does nothing. The HTTP API stops reading while its client receives a large event, however long that
+// takes, and closes the connection itself if that client stalls.
+func (r relayed) SetWriteDeadline(time.Time) error { return nil }
+
 // Ticket implements preauth.Carrier, so that a login also authenticates the HTTP connection.
 func (r relayed) Ticket() *preauth.Ticket { return r.ticket }
