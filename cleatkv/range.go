@@ -55,7 +55,7 @@ func (b *Bucket) Range(ctx context.Context, filter string, o RangeOptions) iter.
 }
 
 func (b *Bucket) rangeCurrent(ctx context.Context, filter string, o RangeOptions, emit func(Entry) error) error {
-	page := natskv.PageOptions{Filter: filter, After: o.After, Limit: firstPage, Values: !o.KeysOnly, MaxBytes: api.RangeBytesDefault}
+	page := natskv.PageOptions{Filter: filter, After: o.After, Limit: firstPage, Values: !o.KeysOnly, MaxBytes: api.RangeBytesDefault, Paced: true}
 	return b.persist(ctx, func() error {
 		for ; ; page.Limit = min(4*page.Limit, api.RangeLimitMax) {
 			keys, more, err := b.core.Page(ctx, page)

@@ -116,6 +116,9 @@ type link struct {
 	lag     atomic.Int64 // nanoseconds for which each write travels, without blocking the next
 	onWrite atomic.Pointer[func([]byte) (lost bool)]
 	delay   atomic.Int64 // nanoseconds before each write
+
+	received atomic.Int64
+	breakAt  atomic.Int64 // if not 0, the connection breaks when received reaches it, and dialing fails
 }
 
 func (l *link) Dial(network, address string) (net.Conn, error) {
@@ -132,7 +135,13 @@ type linkConn struct {
 }
 
 func (c linkConn) Read(b []byte) (int, error) {
+	if at := c.link.breakAt.Load(); at > 0 && c.link.received.Load() >= at {
+		c.link.breakAt.Store(0)
+		c.link.down.Store(true)
+		return 0, errors.Join(net.ErrClosed, c.Close())
+	}
 	n, err := c.Conn.Read(b)
+	c.link.received.Add(int64(n))
 	c.link.deaf.RLock()
 	defer c.link.deaf.RUnlock()
 	return n, err

@@ -90,6 +90,10 @@ type ReadAtRequest struct {
 	After    string        `json:"after,omitempty"` // the Next of the previous page
 	NoValues bool          `json:"no_values,omitempty"`
 
+	// MaxBytes lowers the size of a reply below RangeBytesDefault. Its first entry is returned regardless. Servers before 0.12
+	// refuse it.
+	MaxBytes int `json:"max_bytes,omitempty"`
+
 	// Before selects the state just before this revision, or before its whole transaction. Servers before 0.8 refuse it.
 	Before uint64 `json:"before,omitempty"`
 
@@ -99,6 +103,14 @@ type ReadAtRequest struct {
 	// Last limits Changes to this many of the newest, which are listed newest first. It needs no retention window.
 	// Servers before 0.5 refuse it.
 	Last int `json:"last,omitempty"`
+}
+
+// PageBytes returns the size that the reply must keep to.
+func (r *ReadAtRequest) PageBytes() int {
+	if r.MaxBytes <= 0 {
+		return RangeBytesDefault
+	}
+	return min(r.MaxBytes, RangeBytesDefault)
 }
 
 // RevisionRange is an inclusive range of revisions. A To of 0 stands for the newest.

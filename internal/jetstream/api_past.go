@@ -105,7 +105,7 @@ func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.Read
 		t := time.Unix(0, at.Time).UTC()
 		resp.Time = &t
 	}
-	subjects, room := a.KeysOf(c.request.Filters(c.filter), c.prefix+req.After, pastKeysMax), api.RangeBytesDefault
+	subjects, room := a.KeysOf(c.request.Filters(c.filter), c.prefix+req.After, pastKeysMax), req.PageBytes()
 	began := time.Now()
 	for i, subj := range subjects {
 		if i%64 == 63 && time.Since(began) > pastPageTime {
@@ -154,7 +154,7 @@ func (c keysCall) changesPage(known *knownPast, req *api.ReadAtRequest) *api.Rea
 		}
 	}
 	var listed []uint64
-	room, began := api.RangeBytesDefault, time.Now()
+	room, began := req.PageBytes(), time.Now()
 	add := func(rec *changelog.Record) bool {
 		e := pastEntry(strings.TrimPrefix(rec.Subject, c.prefix), rec, m.Config().MaxAge, now)
 		if due := m.ExpiresAt(&rec.Message); !a.Recording && (rec.Is(changelog.Expired) || due != 0 && due <= now) {

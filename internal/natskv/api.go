@@ -48,8 +48,13 @@ func (a API) Prefix() string {
 // Movable reports whether a failover may reconnect the connection.
 func (a API) Movable() bool { return a.conn.Movable }
 
-// Timeout returns how long one request waits for its reply.
+// Timeout returns how long one request waits for its reply to begin; see Conn.Patient.
 func (a API) Timeout() time.Duration { return a.Options().DefaultTimeout }
+
+// Patient is Conn.Patient with the API's timeout.
+func (a API) Patient(ctx context.Context) (context.Context, context.CancelFunc) {
+	return a.conn.Patient(ctx, a.Timeout())
+}
 
 // Request sends an API request and decodes the reply. subject is relative to the prefix. A body other than a []byte is
 // encoded as JSON. body and reply may be nil.
@@ -97,7 +102,7 @@ func (a API) send(ctx context.Context, subject string, body any, exchange func(c
 			return nil, err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, a.Timeout())
+	ctx, cancel := a.Patient(ctx)
 	defer cancel()
 	trace := a.Options().ClientTrace
 	if trace != nil && trace.RequestSent != nil {
@@ -105,6 +110,9 @@ func (a API) send(ctx context.Context, subject string, body any, exchange func(c
 	}
 	if m, err = exchange(ctx, subject, data); err == nil && trace != nil && trace.ResponseReceived != nil {
 		trace.ResponseReceived(a.Prefix()+subject, m.Data, m.Header)
+	}
+	if err != nil && onlyReads(subject) {
+		err = OfRead(err)
 	}
 	return m, err
 }
@@ -137,6 +145,9 @@ func DecodeReply(b []byte, into any) error {
 	}
 	if refused.Error != nil {
 		return refused.Error
+	}
+	if measured, ok := into.(*measuredReply); ok {
+		into, measured.bytes = measured.into, len(b)
 	}
 	if into == nil {
 		return nil

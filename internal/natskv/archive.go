@@ -30,6 +30,7 @@ type DownloadOptions struct {
 // Download reads the archive of a stream, and acknowledges each chunk.
 type Download struct {
 	ctx  context.Context
+	conn *Conn
 	sub  *nats.Subscription
 	wait time.Duration
 
@@ -46,7 +47,7 @@ func (a API) Download(ctx context.Context, stream string, o DownloadOptions, rep
 		return nil, err
 	}
 	_ = sub.SetPendingLimits(-1, -1) // The window bounds the backlog. On a closed connection, the request fails too.
-	d := &Download{ctx: ctx, sub: sub, wait: max(o.Wait, a.Timeout())}
+	d := &Download{ctx: ctx, conn: a.conn, sub: sub, wait: max(o.Wait, a.Timeout())}
 	request := struct {
 		DownloadOptions
 		Subject string `json:"deliver_subject"`
@@ -75,11 +76,11 @@ func (d *Download) Read(b []byte) (int, error) {
 }
 
 func (d *Download) next() ([]byte, error) {
-	ctx, cancel := context.WithTimeout(d.ctx, d.wait)
+	ctx, cancel := d.conn.Patient(d.ctx, d.wait)
 	defer cancel()
 	m, err := d.sub.NextMsgWithContext(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("the backup ended after %d bytes: %w", d.size, err)
+		return nil, fmt.Errorf("the backup ended after %d bytes: %w", d.size, OfRead(err))
 	}
 	switch status := m.Header.Get("Status"); {
 	case len(m.Data) > 0 && m.Reply != "":

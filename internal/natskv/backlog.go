@@ -26,6 +26,17 @@ func (w *Watcher) AwaitRoom() {
 	}
 }
 
+// backlog returns a number of messages that Next can take without waiting for the server. It errs on the low side, because
+// a message that is being passed on counts in both places.
+func (w *Watcher) backlog() int {
+	passed := len(w.messages)
+	pending, _, err := w.sub.Pending()
+	if err != nil {
+		return 0
+	}
+	return passed + max(0, pending-1)
+}
+
 // noteTaken records that Next has taken a message of the given size.
 func (w *Watcher) noteTaken(bytes int) {
 	w.queuedBytes.Add(-int64(bytes))

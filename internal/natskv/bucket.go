@@ -34,6 +34,7 @@ type Bucket struct {
 	originRules    *api.OriginRules // nil unless it is a mirror that knows them
 	readPrefix     string
 	writePrefix    string
+	opening        time.Duration // how long the lookup took
 }
 
 // Open looks up a bucket. Writes to a mirror go to its origin.
@@ -69,6 +70,7 @@ func (a API) open(ctx context.Context, name string, exchange func(context.Contex
 			Rules *api.OriginRules `json:"cleat_rules"`
 		} `json:"mirror"`
 	}
+	began := time.Now()
 	err := a.call(ctx, "STREAM.INFO."+kv.StreamName(name), nil, &info, exchange)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil, jetstream.ErrBucketNotFound
@@ -76,7 +78,7 @@ func (a API) open(ctx context.Context, name string, exchange func(context.Contex
 		return nil, err
 	}
 	b := &Bucket{Name: name, Info: &info.StreamInfo, History: info.History.OrFirst(info.Created), Window: info.Window,
-		js: a, reportsHistory: info.History != nil, readPrefix: kv.Subject(name, "")}
+		js: a, reportsHistory: info.History != nil, readPrefix: kv.Subject(name, ""), opening: time.Since(began)}
 	if m := info.Mirror; m != nil {
 		b.Info.Mirror, b.originRules = &m.StreamSourceInfo, m.Rules
 	}

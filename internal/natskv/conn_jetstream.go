@@ -90,19 +90,22 @@ type awaitingStream struct {
 func (s awaitingStream) Info(ctx context.Context, opts ...jetstream.StreamInfoOpt) (*jetstream.StreamInfo, error) {
 	ctx, cancel := s.conn.Await(ctx, SharedInbox, "STREAM.INFO."+s.name)
 	defer cancel()
-	return s.Stream.Info(ctx, opts...)
+	info, err := s.Stream.Info(ctx, opts...)
+	return info, OfRead(err)
 }
 
 func (s awaitingStream) GetLastMsgForSubject(ctx context.Context, subject string) (*jetstream.RawStreamMsg, error) {
 	ctx, cancel := s.conn.Await(ctx, SharedInbox, "DIRECT.GET."+s.name+"."+subject, "STREAM.MSG.GET."+s.name)
 	defer cancel()
-	return s.Stream.GetLastMsgForSubject(ctx, subject)
+	m, err := s.Stream.GetLastMsgForSubject(ctx, subject)
+	return m, OfRead(err)
 }
 
 func (s awaitingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
 	ctx, cancel := s.conn.Await(ctx, SharedInbox, "DIRECT.GET."+s.name, "STREAM.MSG.GET."+s.name)
 	defer cancel()
-	return s.Stream.GetMsg(ctx, seq, opts...)
+	m, err := s.Stream.GetMsg(ctx, seq, opts...)
+	return m, OfRead(err)
 }
 
 type awaitingKV struct {
@@ -114,5 +117,6 @@ type awaitingKV struct {
 func (b awaitingKV) Status(ctx context.Context) (jetstream.KeyValueStatus, error) {
 	ctx, cancel := b.conn.Await(ctx, SharedInbox, "STREAM.INFO."+b.stream)
 	defer cancel()
-	return b.KeyValue.Status(ctx)
+	status, err := b.KeyValue.Status(ctx)
+	return status, OfRead(err)
 }

@@ -176,6 +176,23 @@ func NoEffect(err error) bool {
 	return true
 }
 
+// OfRead marks the error of a read that got no reply, and returns other errors as they are.
+func OfRead(err error) error {
+	if Classify(err) != ClassNoReply || FromRead(err) {
+		return err
+	}
+	return unansweredRead{err}
+}
+
+// FromRead reports whether an error of ClassNoReply comes from a read, and so leaves no write in doubt.
+func FromRead(err error) bool {
+	return errors.As(err, new(unansweredRead)) || errors.Is(err, ErrInterrupted)
+}
+
+type unansweredRead struct{ error }
+
+func (e unansweredRead) Unwrap() error { return e.error }
+
 // Permanent reports whether a request had no effect, for a reason that a retry does not remove. That excludes a missing
 // responder, which may be an outage.
 func Permanent(err error) bool {

@@ -58,10 +58,11 @@ type attempt struct {
 	began       time.Time
 	reconnects  uint64
 	pingTimeout time.Duration
+	traffic     Traffic
 }
 
 func (c *Conn) attempt(pingTimeout time.Duration) attempt {
-	return attempt{c, time.Now(), c.Stats().Reconnects, pingTimeout}
+	return attempt{c, time.Now(), c.Stats().Reconnects, pingTimeout, c.Traffic()}
 }
 
 func (a attempt) moved() bool { return a.conn.Stats().Reconnects != a.reconnects }
@@ -78,7 +79,7 @@ func (a attempt) failover(ctx context.Context, err error, persistent bool) (move
 	case HasCode(err, CodeUnavailable):
 	case Denied(err), !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, ErrInterrupted):
 		return false
-	case a.serving(), !persistent && a.answersPing(ctx):
+	case a.serving(), !persistent && a.answersPing(ctx), persistent && a.behindTransfer(ctx):
 		return false
 	}
 	return a.moved() || ctx.Err() == nil && c.IsConnected() && c.Reconnect()
@@ -89,6 +90,16 @@ func (a attempt) failover(ctx context.Context, err error, persistent bool) (move
 func (a attempt) serving() bool {
 	last := a.conn.committed.Load()
 	return last != nil && last.After(a.began) && time.Since(*last) < 2*pingTimeout
+}
+
+// behindTransfer reports whether a ping waits behind a transfer. The link then explains even recurring failures, and the
+// transfer would start over on another server.
+func (a attempt) behindTransfer(ctx context.Context) bool {
+	if !a.traffic.Bulk() {
+		return false
+	}
+	began, meanwhile := time.Now(), a.conn.Traffic()
+	return a.answersPing(ctx) && meanwhile.Bulk() && time.Since(began) > pingTimeout/2
 }
 
 // answersPing also accepts any other bytes, because the answer cannot overtake a large message.

@@ -1,6 +1,7 @@
 package natskv
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -18,6 +19,9 @@ type PageOptions struct {
 	Limit    int // 0: all keys
 	Values   bool
 	MaxBytes int // bounds one reply, and with Values the page; 0 means the server's default and no page bound
+
+	// Paced makes a page one reply, of a size that leaves room on a slow link for the connection's other work.
+	Paced bool
 }
 
 func (o PageOptions) boundsValues() bool { return o.Values && o.MaxBytes > 0 }
@@ -35,14 +39,22 @@ func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, 
 			req.Limit = min(req.Limit, o.Limit-len(keys))
 		}
 		var page api.RangeResponse
-		switch err := b.request(ctx, api.RangeSubject, o.Filter, req, &page); {
+		if o.Paced {
+			err = b.requestPage(ctx, api.RangeSubject, o.Filter, func(bytes int) any {
+				req.MaxBytes = min(bytes, cmp.Or(o.MaxBytes, bytes))
+				return req
+			}, &page)
+		} else {
+			err = b.request(ctx, api.RangeSubject, o.Filter, req, &page)
+		}
+		switch {
 		case NoSuchRequest(err), Denied(err):
 			return b.scanPage(ctx, o)
 		case err != nil:
 			return nil, false, err
 		}
 		keys, req.After = append(keys, page.Keys...), page.Next
-		if page.Next == "" || o.Limit > 0 && len(keys) >= o.Limit || o.boundsValues() && len(keys) > 0 {
+		if page.Next == "" || o.Limit > 0 && len(keys) >= o.Limit || (o.Paced || o.boundsValues()) && len(keys) > 0 {
 			return keys, page.Next != "", nil
 		}
 	}

@@ -39,11 +39,26 @@ func (b *Bucket) pageAt(ctx context.Context, filter string, req *api.ReadAtReque
 	if !kv.ValidPattern(filter) {
 		return page, jetstream.ErrInvalidKey
 	}
-	if err := b.request(ctx, api.ReadAtSubject, filter, req, &page); err != nil {
+	if err := b.requestPast(ctx, filter, *req, &page); err != nil {
 		return page, err
 	}
 	req.Revision, req.Time, req.Ago, req.Before, req.After = &page.Revision, page.Time, 0, 0, page.Next
 	return page, nil
+}
+
+// requestPast requests a page of a size that suits the link, or of the default size from a server that knows no other.
+func (b *Bucket) requestPast(ctx context.Context, filter string, req api.ReadAtRequest, page *api.ReadAtResponse) error {
+	sized := req
+	err := b.requestPage(ctx, api.ReadAtSubject, filter, func(bytes int) any {
+		if bytes < api.RangeBytesDefault {
+			sized.MaxBytes = bytes
+		}
+		return sized
+	}, page)
+	if sized.MaxBytes > 0 && HasCode(err, api.ErrInvalidJSON.ErrCode) {
+		return b.requestPage(ctx, api.ReadAtSubject, filter, func(int) any { return req }, page)
+	}
+	return err
 }
 
 // ErrNoChanges means that the server cannot list the changes in a retention window.
@@ -115,7 +130,7 @@ func (b *Bucket) ChangesPage(ctx context.Context, filter string, req api.ReadAtR
 	if !kv.ValidPattern(filter) {
 		return page, jetstream.ErrInvalidKey
 	}
-	err = b.request(ctx, api.ReadAtSubject, filter, req, &page)
+	err = b.requestPast(ctx, filter, req, &page)
 	if Classify(err) != ClassNoResponder && NoSuchRequest(err) && !Denied(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) ||
 		err == nil && page.Remaining == nil {
 		err = ErrNoChanges

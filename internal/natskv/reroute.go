@@ -35,6 +35,12 @@ func effectOf(subject string) effect {
 	return changes
 }
 
+// onlyReads reports whether a request changes nothing, whether or not it is sent to another server after a timeout.
+func onlyReads(subject string) bool {
+	prefixes := []string{"DIRECT.GET.", "STREAM.MSG.GET.", "STREAM.SNAPSHOT.", "CONSUMER.INFO.", "CONSUMER.LIST.", "CONSUMER.NAMES."}
+	return effectOf(subject) == reads || slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(subject, prefix) })
+}
+
 // NoteReply must receive the header of every API reply on a Movable connection. nats.go reveals it only to a
 // jetstream.ClientTrace.
 func (c *Conn) NoteReply(h nats.Header) { c.cutOff.Store(h.Get(api.HeaderIsolated) != "") }
@@ -47,6 +53,13 @@ func (c *Conn) NoteReply(h nats.Header) { c.cutOff.Store(h.Get(api.HeaderIsolate
 // work on other buckets whenever one bucket has no leader.
 func reroute[T any](ctx context.Context, a API, e effect, request func() (T, error)) (T, error) {
 	c := a.conn
+	if e == reads {
+		read := request
+		request = func() (T, error) {
+			result, err := read()
+			return result, OfRead(err)
+		}
+	}
 	if !c.Movable {
 		result, err := request()
 		if c.cutOff.Load() && HasCode(err, CodeUnavailable) {

@@ -12,7 +12,7 @@ import (
 
 const (
 	// gatherMax bounds how long a view merges a backlog of changes into one snapshot. If the changes reach no
-	// consistent state within holdMax, it reloads.
+	// consistent state within holdMax, it reloads, unless that would transfer more.
 	gatherMax = 50 * time.Millisecond
 	holdMax   = 2 * time.Second
 )
@@ -78,9 +78,12 @@ type view struct {
 	bucket *Bucket // as of the last check
 	filter string
 	state  *Snapshot
-	show   func()       // reports that state is current
-	at     feedPosition // of state; the zero value if the view must reload
-	blind  bool         // the user may not ask whether the watcher has skipped
+	show   func() // reports that state is current
+	blind  bool   // the user may not ask whether the watcher has skipped
+
+	partial *partialLoad // nil unless a load was interrupted
+	held    backlog      // what follows partial, or else state; valid with at
+	at      feedPosition // after held; the zero value if the feed cannot be resumed
 
 	departed func(Departure)
 }
@@ -92,10 +95,18 @@ func (v *view) follow(ctx context.Context) error {
 		return err
 	}
 	v.bucket = b
-	if v.at.start != nil && v.at.start.Epoch == b.History.ID {
+	if v.at.start != nil && v.at.start.Epoch != b.History.ID {
+		v.at = feedPosition{}
+	}
+	if p := v.partial; p != nil && p.listed != nil && p.listedAt.start.Epoch != b.History.ID {
+		v.partial = nil
+	}
+	if v.partial != nil {
+		return v.continueLoad(ctx)
+	}
+	if v.at.start != nil {
 		return v.resume(ctx)
 	}
-	v.at = feedPosition{}
 	w, err := b.Watch(ctx, WatchOptions{Filter: v.filter, feed: b.reportsHistory})
 	if err != nil {
 		return err
@@ -114,32 +125,42 @@ func (v *view) follow(ctx context.Context) error {
 
 // load reads the initial values. synced reports that the watcher's next change follows them.
 func (v *view) load(ctx context.Context, w *Watcher) (synced bool, err error) {
-	s, unseen := &Snapshot{Keys: map[string]*Entry{}, Epoch: v.bucket.History.ID}, maps.Clone(v.state.Keys)
+	var entries, changes []*Entry
 	e, err := w.Next(ctx)
 	for ; e != nil; e, err = w.Next(ctx) {
+		entries = append(entries, e)
+	}
+	if synced = w.settled; err == nil && !synced {
+		// The watcher counts its initial values, so a later change can take the place of one that is purged meanwhile. The
+		// end of the pending changes is the safer boundary.
+		changes, synced, err = v.gather(ctx, w, time.Now().Add(holdMax), len(entries))
+	}
+	if err != nil {
+		v.suspend(w, append(entries, changes...), err)
+		return false, err
+	}
+	epoch := v.bucket.History.ID
+	if w.feed.start != nil {
+		epoch = w.feed.start.Epoch
+	}
+	v.replace(entries, epoch)
+	return synced && v.apply(w, changes), nil
+}
+
+// replace makes a load's entries the state. They are in revision order.
+func (v *view) replace(entries []*Entry, epoch string) {
+	s, unseen := &Snapshot{Keys: map[string]*Entry{}, Epoch: epoch}, maps.Clone(v.state.Keys)
+	for _, e := range entries {
 		if !e.Exists() {
 			v.departed(Departure{Key: e.Key, Value: unseen[e.Key], Marker: e})
 		}
 		s.apply(e)
 		delete(unseen, e.Key)
 	}
-	var changes []*Entry
-	if synced = w.settled; err == nil && !synced {
-		// The watcher counts its initial values, so a later change can take the place of one that is purged meanwhile. The
-		// end of the pending changes is the safer boundary.
-		changes, synced, err = v.gather(ctx, w, time.Now().Add(holdMax))
-	}
-	if err != nil {
-		return false, err
-	}
-	if w.feed.start != nil {
-		s.Epoch = w.feed.start.Epoch
-	}
 	for key, e := range unseen { // order: the keys are independent
 		v.departed(Departure{Key: key, Value: e})
 	}
 	s.Vanished, v.state = v.state.Vanished+uint64(len(unseen)), s
-	return synced && v.apply(w, changes), nil
 }
 
 // apply advances the state by the changes, and by the removals that the watcher has received with them. It returns false
@@ -173,15 +194,16 @@ func (v *view) apply(w *Watcher, changes []*Entry) bool {
 }
 
 // gather waits until a deadline for a change, and returns it with those that follow closely. whole reports that they
-// end between two transactions.
+// end between two transactions. keys is the size of a reload, which a slow link makes worth avoiding.
 //
 // The server counts all changes of a transaction as pending before it delivers the first, so an entry without pending
 // ones is such an end. The commit header cannot serve, because the filter may exclude its key. nats-server stores a
 // transaction one message at a time, so a server that may be one must show both.
-func (v *view) gather(ctx context.Context, w *Watcher, deadline time.Time) (changes []*Entry, whole bool, err error) {
+func (v *view) gather(ctx context.Context, w *Watcher, deadline time.Time, keys int) (changes []*Entry, whole bool, err error) {
 	var first time.Time
+	var pending int
 	for {
-		limited, cancel := context.WithDeadline(ctx, deadline)
+		limited, cancel := v.bucket.js.conn.Patient(ctx, time.Until(deadline))
 		e, err := w.Next(limited)
 		cancel()
 		switch {
@@ -193,7 +215,7 @@ func (v *view) gather(ctx context.Context, w *Watcher, deadline time.Time) (chan
 		case err != nil:
 			return changes, false, err
 		default:
-			changes = append(changes, e)
+			changes, pending = append(changes, e), int(e.Pending)
 		}
 		if first.IsZero() {
 			first = time.Now()
@@ -201,8 +223,13 @@ func (v *view) gather(ctx context.Context, w *Watcher, deadline time.Time) (chan
 		if e != nil && e.Key == v.filter && len(w.feed.removals) == 0 {
 			return changes, true, nil // No state of a single key is part of a transaction, and Observe reports each.
 		}
-		deadline = first.Add(holdMax)
 		if !w.settled {
+			deadline = first.Add(holdMax)
+			if max(len(changes)+len(w.feed.removals), pending) <= keys {
+				deadline = time.Now().Add(holdMax)
+			} else if time.Now().After(deadline) {
+				return changes, false, nil
+			}
 			continue
 		}
 		if e != nil && !v.bucket.reportsHistory && e.Header.Get(header.BatchID) != "" && e.Header.Get(header.BatchCommit) == "" {

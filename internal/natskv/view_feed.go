@@ -31,10 +31,17 @@ type feedPosition struct {
 	heard    time.Time
 }
 
+// backlog is a part of the feed that a view has received but not applied.
+type backlog struct {
+	changes  []*Entry
+	removals []api.KeyRemoval
+}
+
 // feedState is what a watcher has learned from the feed.
 type feedState struct {
 	feedPosition
 	asked      bool
+	began      uint64           // the bucket's revision in the first event
 	announced  uint64           // the bucket's revision in the last event
 	removals   []api.KeyRemoval // that the view has not applied
 	incomplete bool
@@ -65,7 +72,7 @@ func (w *Watcher) feedStatus(m *nats.Msg) error {
 		return fmt.Errorf("%w: a message was lost", ErrInterrupted)
 	}
 	if e.Seq == 1 {
-		f.start = e.Start
+		f.start, f.began = e.Start, e.Revision
 	}
 	f.announced, f.removals, f.incomplete = e.Revision, append(f.removals, e.Keys...), f.incomplete || e.Incomplete
 	w.initial, w.settled = w.initial+1, e.Current
@@ -82,14 +89,13 @@ func (v *view) stream(ctx context.Context, w *Watcher) error {
 	if v.bucket.js.Prefix() != jetstream.DefaultAPIPrefix {
 		renew = time.Now().Add(renewIntervalRemote)
 	}
+	v.held = backlog{}
 	for v.at = w.feed.feedPosition; time.Now().Before(renew); v.at = w.feed.feedPosition {
 		before := v.state
-		changes, whole, err := v.gather(ctx, w, renew)
+		changes, whole, err := v.gather(ctx, w, renew, len(v.state.Keys))
 		switch {
 		case err != nil:
-			if len(changes)+len(w.feed.removals) == 0 {
-				v.at = w.feed.feedPosition
-			}
+			v.hold(w, changes)
 			return err
 		case !whole || !v.apply(w, changes):
 			v.at = feedPosition{}
@@ -112,30 +118,50 @@ func (v *view) resume(ctx context.Context) error {
 		return err
 	}
 	defer w.Stop()
-	var missed []*Entry
+	keys := len(v.state.Keys)
+	if v.partial != nil {
+		keys = len(v.partial.entries)
+	}
 	for more := true; more; more = !w.settled {
-		changes, whole, err := v.gather(ctx, w, time.Now().Add(holdMax))
+		changes, whole, err := v.gather(ctx, w, time.Now().Add(holdMax), keys)
+		valid := w.feed.continues(&at) && !w.feed.incomplete
+		if valid {
+			v.hold(w, changes)
+			v.at.heard = at.heard // The next resume must still notice a restart before this one.
+		}
 		if err != nil {
 			return err
 		}
-		missed = append(missed, changes...)
-		if !whole || !w.feed.continues(&at) {
+		if !whole || !valid {
 			v.at = feedPosition{}
 			return nil
 		}
 	}
 	v.at = feedPosition{}
-	if !v.apply(w, missed) {
-		return nil
-	}
-	// All disks may have gone back to snapshots, which starts no new epoch. That needs a restart of every replica.
-	if w.feed.start.Uptime <= time.Since(at.heard) {
-		if same, err := v.matchesListing(ctx); !same {
-			return err
-		}
+	if current, err := v.applyHeld(ctx, w, w.feed.start.Uptime <= time.Since(at.heard)); !current {
+		return err
 	}
 	v.show()
 	return v.stream(ctx, w)
+}
+
+// applyHeld applies what a resumed feed has delivered, and reports whether the state is then current. restarted says that
+// the replica has restarted since the last feed. All disks may then have gone back to snapshots, which starts no new epoch.
+func (v *view) applyHeld(ctx context.Context, w *Watcher, restarted bool) (current bool, err error) {
+	if v.partial != nil {
+		return !restarted && v.completeLoad(w.feed.start.Epoch), nil
+	}
+	w.feed.removals = v.held.removals
+	if current = v.apply(w, v.held.changes); current && restarted {
+		return v.matchesListing(ctx)
+	}
+	return current, nil
+}
+
+// hold moves v.at past changes that cannot be applied yet, so that an interruption does not transfer them again.
+func (v *view) hold(w *Watcher, changes []*Entry) {
+	v.held = backlog{append(v.held.changes, changes...), append(v.held.removals, w.feed.removals...)}
+	v.at.revision, v.at.heard, w.feed.removals = max(v.at.revision, w.feed.revision), w.feed.heard, nil
 }
 
 // continues reports whether the feed carries on where another one was interrupted.

@@ -24,7 +24,7 @@ func (v *view) poll(ctx context.Context, w *Watcher) error {
 		if w.feed.start != nil {
 			return v.stream(ctx, w)
 		}
-		changes, whole, err := v.gather(ctx, w, check)
+		changes, whole, err := v.gather(ctx, w, check, len(v.state.Keys))
 		if n := uint64(len(changes)); whole && n > 0 && w.feed.start == nil && changes[n-1].Revision != v.state.Revision+n {
 			whole, err = v.complete(ctx, w) // The missing revisions are either of other keys, or were skipped.
 		}

@@ -299,6 +299,7 @@ func (t *tail) await(ctx context.Context, found func() bool) error {
 		case err != nil:
 			return err
 		}
+		traffic := t.source.Conn.Traffic()
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -312,7 +313,7 @@ func (t *tail) await(ctx context.Context, found func() bool) error {
 				Consumer uint64 `json:"consumer_seq"`
 			} `json:"delivered"`
 		}
-		ask, cancel := context.WithTimeout(ctx, 4*tailQuiet)
+		ask, cancel := t.source.Conn.Patient(ctx, 4*tailQuiet)
 		err = t.source.Request(ask, "CONSUMER.INFO."+t.stream+"."+t.name, nil, &info)
 		cancel()
 		// Tolerate the first few idle timeouts, because the delivering replica may lag behind the leader.
@@ -322,7 +323,7 @@ func (t *tail) await(ctx context.Context, found func() bool) error {
 			return fmt.Errorf("%w: %w", errInterrupted, err)
 		case silences >= 3 && info.Pending == 0 && info.Delivered.Consumer == delivered:
 			return errSkipped
-		case silences >= 3:
+		case silences >= 3 && !traffic.Bulk(): // Otherwise the delivery is waiting for the link.
 			return errInterrupted
 		}
 	}

@@ -175,7 +175,7 @@ func (p *Release) differs(e *natskv.Entry) bool { return !e.Exists() || !p.Same(
 
 // nextWrite returns the write that follows p.newest, which must exist.
 func (p *Release) nextWrite(ctx context.Context) (e *natskv.Entry, err error) {
-	ctx, cancel := context.WithTimeout(ctx, p.origin.API().Timeout())
+	ctx, cancel := p.origin.API().Patient(ctx)
 	defer cancel()
 	for e == nil || e.Revision <= p.newest {
 		if p.watcher == nil {

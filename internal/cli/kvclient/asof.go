@@ -92,11 +92,11 @@ func (c AsOf) lastOf(ctx context.Context, b *natskv.Bucket, keys []string) (map[
 	}
 	all := make(map[string]*Entry)
 	for {
-		wait, cancel := context.WithTimeout(ctx, c.Timeout)
+		wait, cancel := c.Conn.Patient(ctx, c.Timeout)
 		m, err := answers.NextMsgWithContext(wait)
 		cancel()
 		if err != nil {
-			return nil, err
+			return nil, natskv.OfRead(err)
 		}
 		switch status := m.Header.Get("Status"); status {
 		case "":

@@ -60,8 +60,11 @@ func Explain(err error, bucket, key string) error {
 	case errors.Is(err, nats.ErrMaxPayload):
 		return advise(cli.ExitGeneral, err.Error(), "the server's max_payload limits the size of a value")
 	case cli.ExitCode(err) == cli.ExitUnavailable && !natskv.IsAPIError(err):
-		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("no reply: %w", err), Hints: []string{
-			"the outcome of a write is unknown; to wait longer, pass --timeout 30s"}}
+		hint := "to wait longer, pass --timeout 30s"
+		if !natskv.FromRead(err) {
+			hint = "the outcome of a write is unknown; " + hint
+		}
+		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("no reply: %w", err), Hints: []string{hint}}
 	}
 	var api *jetstream.APIError
 	if errors.As(err, &api) && api.ErrorCode == 10002 && (strings.Contains(api.Description, auxiliaryCause) || strings.Contains(api.Description, watchersCause)) {

@@ -1,6 +1,7 @@
 package kvclient
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -8,7 +9,17 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
+
+func TestOnlyAWriteHasAnUnknownOutcome(t *testing.T) {
+	for err, write := range map[error]bool{context.DeadlineExceeded: true, natskv.OfRead(context.DeadlineExceeded): false, natskv.ErrInterrupted: false} {
+		e, _ := errors.AsType[*cli.Error](Explain(err, "B", "k"))
+		if e.Code != cli.ExitUnavailable || strings.Contains(e.Hints[0], "outcome") != write {
+			t.Errorf("%#v: exit code %d, %q", err, e.Code, e.Hints)
+		}
+	}
+}
 
 func TestHintNamesTheExceededLimit(t *testing.T) {
 	const exceeded = "resource limits exceeded for account"
