@@ -18,6 +18,11 @@ const (
 	sizeAnswerTTL  = 2 * time.Second // from the query
 	outgrownPause  = time.Minute     // between two rebuilds of one replica
 	outgrownReason = "it fell behind on a full disk, and the stream has since shrunk to fit"
+
+	// A stream that loses shrinkBytes between two answers is being emptied. A snapshot of it would fill the disk again, and
+	// leave no room to apply the remaining deletes, so the rebuild waits until that has stopped for settledFor.
+	shrinkBytes = 1 << 20
+	settledFor  = 3 * time.Second
 )
 
 // sizeFrame is the part of a repairFrame with which a stalled follower asks for the size of the leader's replica. Older
@@ -39,6 +44,7 @@ type fullFollower struct {
 	applied uint64
 	since   time.Time // when applied last changed
 	answer  sizeFrame
+	shrank  time.Time // when the answers last showed deletes in progress
 	rebuilt time.Time
 }
 
@@ -70,7 +76,7 @@ func (rp *repairer) rebuildOutgrown(now time.Time) {
 		case rebuilding:
 			gain -= f.answer.need()
 		case !full || !rp.askIfStalled(s, f, now) || age < 0 || age > sizeAnswerTTL:
-		case f.answer.Spared && !pauses && f.answer.need() < s.diskBytes():
+		case f.answer.Spared && !pauses && now.Sub(f.shrank) >= settledFor && f.answer.need() < s.diskBytes():
 			shrunk = append(shrunk, s)
 			gain += s.diskBytes() - f.answer.need()
 		default:
@@ -109,6 +115,9 @@ func (rp *repairer) askIfStalled(s *Stream, f *fullFollower, now time.Time) bool
 func (rp *repairer) handleSize(s *Stream, f *repairFrame) {
 	if f.Answer {
 		if follower := rp.fullFollowers[s.id]; follower != nil && !isOutgrown(s.health.get()) {
+			if follower.answer.Asked == 0 || follower.answer.Stored-f.Size.Stored >= shrinkBytes {
+				follower.shrank = time.Now()
+			}
 			follower.answer = *f.Size
 		}
 		return
