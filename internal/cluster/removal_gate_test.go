@@ -240,7 +240,7 @@ func TestRemovalsAreChargedOnlyWithTheirFormat(t *testing.T) {
 func TestHeldTransactionIsCountedAgainWhenSpaceReturns(t *testing.T) {
 	onFullDisk(t, noHeader, func(b fullBucket) {
 		var writes []byte
-		for i := range gateValues * 5 / 8 {
+		for i := range int(b.c.upkeep.removals.Left(b.diskQuorum()).Last/gateValueBytes) + 4 {
 			writes = stream.AppendMember(writes, gateKey(i), kv.Delete.Header(), nil)
 		}
 		outcome := b.submit(stream.EncodeTxn(nil, [][]byte{writes}))
@@ -248,7 +248,7 @@ func TestHeldTransactionIsCountedAgainWhenSpaceReturns(t *testing.T) {
 		if !b.gate.holding.Load() {
 			b.t.Fatal("the transaction does not wait")
 		}
-		b.leaveFree(2 * gateFreeBytes)
+		b.leaveFree(gateFreeBytes + 4<<20)
 		if _, err := outcome(); err != nil {
 			b.t.Fatal(err)
 		}
