@@ -75,6 +75,10 @@ func (g *group) converge(voters, learners []uint64) bool {
 		g.shard.Call(func() { r.Transfer(step.HandTo) })
 	case step.Propose != nil:
 		g.shard.Call(func() {
+			written := r.LogsWritten(step.Awaits)
+			if !written {
+				return
+			}
 			if err := r.ProposeConf(step.Propose); err != nil {
 				g.logger().Debug("Failed to propose a membership change", "error", err)
 			}

@@ -34,7 +34,6 @@ func testSmallCheckpointsShareBudget(t *testing.T) {
 		}
 		return n
 	}
-	busy := create(t, c, bucket("busy", 1, api.MemoryStorage))
 	var all []*Stream
 	for i := range 5 * busyCheckpoints {
 		all = append(all, create(t, c, bucket(fmt.Sprint(i), 1, api.FileStorage)))
@@ -55,7 +54,7 @@ func testSmallCheckpointsShareBudget(t *testing.T) {
 		}
 	}
 	round := func() {
-		mustPut(busy, "v")
+		c.Log.Sync(func(error) {}) // A write to the log makes the server busy.
 		time.Sleep(maintainEvery)
 	}
 	for unsaved(all...) == len(all) {

@@ -57,7 +57,9 @@ func start(t *testing.T, o Options) *Cluster {
 	if o.Hooks == nil {
 		o.Hooks = deaf{}
 	}
-	o.Logger = logger(t)
+	if o.Logger == nil {
+		o.Logger = logger(t)
+	}
 	o.ShardsPerAccount = 3 // The race detector runs on one CPU, which would mean one shard.
 	if o.Dir == "" {
 		o.Dir = "data"

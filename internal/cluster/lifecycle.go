@@ -192,6 +192,7 @@ func (c *Cluster) openFiles(id host.Identity) (err error) {
 
 // run starts everything that works on what was opened.
 func (c *Cluster) run() {
+	c.upkeep.configureLog()
 	c.Go(func() { c.MetaShard.Run(c.Ctx) })
 	c.Go(c.reconciler.reconcileLoop)
 	c.Go(c.upkeep.maintainLoop)

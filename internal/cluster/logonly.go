@@ -230,6 +230,7 @@ func (rp *repairer) finishRebuild(x *rebuildRequest) {
 	s, j, err := x.s, x.j, x.err
 	j.rebuilding = nil
 	if !s.gone.Load() && rp.job(s) == j && x.received.Load() { // The sender logs and retries a failed transfer.
+		expected := isMemoryRestart(s.health.get().Cause) // It has had its one log line.
 		if err == nil {
 			s.closeReplica() // Keeps the log from changing.
 			err = replica.Fits(rp.host.Log, s.id, x.l.machine.Applied())
@@ -239,7 +240,9 @@ func (rp *repairer) finishRebuild(x *rebuildRequest) {
 		}
 		if err == nil {
 			s.local.Store(x.l)
-			s.logger().Info("Rebuilt replica from a snapshot", "replica", j.id, "index", x.l.machine.Applied().Index)
+			if !expected {
+				s.logger().Info("Rebuilt replica from a snapshot", "replica", j.id, "index", x.l.machine.Applied().Index)
+			}
 			rp.resume(s)
 			return
 		}

@@ -45,9 +45,7 @@ func (u *upkeep) maintainLoop() {
 		u.beginReclaim(wanted)
 		u.c.reconciler.expireWaits(now)
 		u.checkMeta()
-		if u.c.Identity().Format >= meta.FormatLossRows {
-			u.c.Log.AllowLossRows()
-		}
+		u.configureLog()
 		if u.c.reconciler.isReconciled() && u.due(meta.MetaGroup, u.c.metaEngine, &metaSince, now) {
 			u.c.metaGroup.report(u.c.Meta().Checkpoint())
 			u.c.MetaShard.Call(u.c.metaGroup.rep.Load().Compact)

@@ -187,6 +187,9 @@ func (rc *reconciler) openLocal(s *Stream) error {
 			return nil
 		}
 		rc.c.repairer.failed(s, l.id, err)
+		if errors.Is(err, errMemoryRestarted) {
+			return nil // It is expected, and the repairer has logged it.
+		}
 		return err
 	}
 	s.local.Store(l)
@@ -214,6 +217,7 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 		// Its messages did not survive the last process, so its log must not either.
 		if _, ok := rc.c.Log.State(s.id); ok {
 			rc.c.Log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
+			s.logger().Info("Memory stream is empty after the restart, because it has no other replica")
 		}
 		if len(a.Members()) == 1 {
 			begin = host.GenesisEntry([]uint64{l.id}) // The stream's earlier replicas are no longer members.
@@ -373,6 +377,9 @@ func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) e
 		rc.c.Log.Submit([]wal.Update{u}, func(error) {})
 		return nil
 	case empty && ok && st.First > begin.Index+1, empty && joins && ok:
+		if lostByRestart(l, &st) {
+			return errMemoryRestarted
+		}
 		return fmt.Errorf("%w: its storage %s is empty, but its log is not", replica.ErrStateLost, l.name)
 	}
 	err := rc.c.CreateLog(s.id, l.engine, begin, "its storage "+l.name)

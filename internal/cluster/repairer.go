@@ -116,7 +116,7 @@ func (rp *repairer) restore(s *Stream, l *local) {
 	}
 	h := repair.Restore(l.id, r, recordedCause(rp.host.Records, l.name))
 	s.health.now.Store(&h)
-	s.logger().Error("Replica is unhealthy", "replica", l.id, "error", healthError(&h))
+	logUnhealthy(s, &h)
 	switch st, _ := rp.host.Log.State(s.id); {
 	case r.State != repair.Suspect:
 	case st.Damage == nil:
@@ -185,7 +185,7 @@ func (rp *repairer) staysVoter(s *Stream, err error) bool {
 	var log *wal.DamageError
 	var engine *storage.CorruptError
 	a := s.Assignment()
-	even := len(a.Replicas) == 2 || rp.peers.Understands(meta.FormatRefound) && (len(a.Replicas)%2 == 0 || len(a.Target())%2 == 0)
+	even := len(a.Replicas) == 2 || rp.peers.Understands(meta.FormatRefound) && mayBeEven(a)
 	st, ok := rp.host.Log.State(s.id)
 	return ok && st.Damage == nil && (storeOf(s.Config()) != storeMemory || even) &&
 		!errors.Is(err, replica.ErrLost) && !errors.As(err, &log) &&
@@ -204,13 +204,21 @@ func (rp *repairer) handle(s *Stream, e repair.Event) error {
 	})
 	s.health.now.Store(&h)
 	if h.State != was.State && (h.State == repair.LogOnly || h.State.NeedsLog()) {
-		s.logger().Error("Replica is unhealthy", "replica", h.Replica, "error", healthError(&h))
+		logUnhealthy(s, &h)
 	}
 	if err != nil && !s.health.logged {
 		s.logger().Error("Failed to update replica files; retrying", "replica", cmp.Or(h.Replica, was.Replica), "error", err)
 	}
 	s.health.logged = err != nil
 	return err
+}
+
+func logUnhealthy(s *Stream, h *repair.Health) {
+	if isMemoryRestart(h.Cause) {
+		s.logger().Info("Memory replica is empty after the restart; copying it from the other servers", "replica", h.Replica)
+		return
+	}
+	s.logger().Error("Replica is unhealthy", "replica", h.Replica, "error", healthError(h))
 }
 
 func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
@@ -232,6 +240,9 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 		}
 		return rp.stores.clearStorage(l)
 	case repair.KeepStorage:
+		if l.kind == storeMemory {
+			return nil // It has no files.
+		}
 		if err := rp.stores.keepAside(l); err != nil {
 			return err
 		}

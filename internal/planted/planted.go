@@ -51,6 +51,7 @@ const (
 	SentTwice
 	TermNotNamed
 	MemoryReborn
+	MarkSkipped
 	LossForgotten
 	IdentityAlone
 	RoutesNeedSelf
@@ -129,6 +130,7 @@ var table = [end]struct {
 	SentTwice:       {"sent-twice", "a command is resent to the leader after the connection fails before the reply", "clusters", 60},
 	TermNotNamed:    {"term-not-named", "a delayed command is proposed in a later term, after newer commands from the same client", "clusters pipelines", 20},
 	MemoryReborn:    {"memory-reborn", "a memory replica restarts empty under its old Raft id", "clusters majorities", 60},
+	MarkSkipped:     {"mark-skipped", "a memory replica stops writing its log without marking that on disk", "clusters majorities", 20},
 	LossForgotten:   {"loss-forgotten", "a replica that lost acknowledged entries participates again after a restart", "repair", 10},
 	IdentityAlone:   {"identity-alone", "the copies of the server's identity files are ignored", "clusters marks", 10},
 	RollbackIgnored: {"rollback-ignored", "a server whose disk was restored from a snapshot participates as if its data were current", "clusters rollbacks", 20},

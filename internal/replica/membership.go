@@ -56,12 +56,20 @@ func (r *Replica) KeepConf() {
 	if r.failed != nil || r.lead != r.cfg.ID || r.confKept() {
 		return
 	}
-	defer r.rescue()
-	m := &pb.Message{Type: pb.MsgProp.Enum(), From: &r.cfg.ID, To: &r.cfg.ID, Entries: []*pb.Entry{{}}}
-	if err := r.raft.Step(m); err != nil {
+	if err := r.proposeEmpty(); err != nil {
 		r.cfg.logger().Debug("Failed to propose the entry that makes a membership change durable", "error", err)
 	}
+}
+
+// proposeEmpty proposes an entry without commands.
+func (r *Replica) proposeEmpty() error {
+	if r.failed != nil {
+		return ErrStopped
+	}
+	defer r.rescue()
+	err := r.raft.Step(&pb.Message{Type: pb.MsgProp.Enum(), From: &r.cfg.ID, To: &r.cfg.ID, Entries: []*pb.Entry{{}}})
 	r.shard.mark(r)
+	return err
 }
 
 // awaitsRemoval reports whether a leader's log may hold the entry that removes it. No leader begins such a change, but one can be

@@ -20,8 +20,9 @@ type writes struct {
 	progress    uint64 // tick of the last completion, or of the first submission after an idle period
 	sync        floor  // of the time from a submission until it is durable
 
-	inline bool // see WriteInline
-	queued bool // the turn has left a submission for Run to write
+	inline     bool   // see WriteInline
+	inlineFrom uint64 // the tick before which nothing is written inline; see noteVolatileWrite
+	queued     bool   // the turn has left a submission for Run to write
 }
 
 // WriteInline makes the shard fsync a small round on its own goroutine, instead of waking the log's writer and being woken
@@ -38,7 +39,16 @@ func (s *Shard) mayWriteInline() bool {
 		return false
 	}
 	r := s.dirty[0]
-	return len(r.applies) == 0 && r.inflight.rounds == 1 && r.inflight.bytes <= inlineBytesMax
+	return len(r.applies) == 0 && r.inflight.rounds == 1 && r.inflight.bytes <= inlineBytesMax && s.ticks.Load() >= s.writes.inlineFrom
+}
+
+// volatileBusyTicks is for how long after a write to a volatile log the shard expects another.
+const volatileBusyTicks = 50
+
+// noteVolatileWrite records a write that needed no disk. The next one must not wait for an inline fsync of another group.
+func (s *Shard) noteVolatileWrite() {
+	s.writes.inlineFrom = s.ticks.Load() + volatileBusyTicks
+	s.bulk.Load().noteWrite()
 }
 
 // writeQueued writes the submission that the last turn has queued, if any. It runs between turns.
@@ -117,6 +127,7 @@ func (s *Shard) written(writers []writer, err error) {
 		if w.r.failed == nil {
 			w.r.appends--
 			w.r.deliver(w.responses, &s.out)
+			w.r.volatile.written(&s.out)
 			s.mark(w.r)
 		}
 	}

@@ -8,6 +8,8 @@
 //   - corruption is distinguished from a torn tail, and is reported per group with its file and offset. It never
 //     appears as a shorter log.
 //
+// A volatile group gives up the first two guarantees, and recovery reports it as lost (volatile.go).
+//
 // Callers decide what entries mean, when a log may be compacted, and how a damaged group is repaired.
 //
 // # Files

@@ -83,6 +83,10 @@ func CheckWAL(w io.Writer, fs vfs.FS, dir string) (ok bool, err error) {
 	}
 	for i := range r.Groups {
 		g := &r.Groups[i]
+		if g.Forgotten {
+			p.line("group %d: the log of a memory stream, which was not written to disk", g.Group)
+			continue
+		}
 		log := fmt.Sprintf("log entries %d to %d", g.First, g.Last)
 		if g.First > g.Last {
 			log = fmt.Sprintf("no log entries after %d", g.Last)
@@ -154,6 +158,8 @@ type Group struct {
 	Damage  *Damage     `json:"damage"`
 	Lost    []LostRange `json:"lost"`
 	Unknown bool        `json:"unknown"` // what is lost is not known
+
+	InMemory bool `json:"in_memory,omitempty"` // the log of a memory stream, which was not written to disk
 }
 
 // LostRange is a range of log entries that can not be read.
@@ -188,7 +194,7 @@ func ReadWAL(fs vfs.FS, dir string) (*WAL, error) {
 func groupOfReport(r *wal.GroupReport) Group {
 	g := Group{
 		Group: uint64(r.Group), Term: r.Hard.Term, Vote: r.Hard.Vote, Commit: r.Hard.Commit, First: r.First, Last: r.Last,
-		Lost: []LostRange{},
+		Lost: []LostRange{}, InMemory: r.Forgotten,
 	}
 	if d := r.Damage; d != nil {
 		g.Damage, g.Unknown = &Damage{d.File, d.Offset, d.Reason}, d.Unknown

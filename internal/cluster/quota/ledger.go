@@ -270,5 +270,8 @@ func (l *Ledger) MeasureRoom() (writes, snapshots int64) {
 	return writes, writes + margin(size)/2
 }
 
+// MemoryRoom returns the bytes by which memory streams may still grow within both max_mem and the process's memory limit.
+func (l *Ledger) MemoryRoom() int64 { return min(l.limits.memory.Load(), l.HeapRoom()) }
+
 // HeapRoom returns the bytes by which memory streams may still grow within the process's memory limit.
 func (l *Ledger) HeapRoom() int64 { return l.heap.left.Load() }
