@@ -39,6 +39,15 @@ func (r *clusterRun) showProblems(v *clusterview.View, problems []clusterview.Pr
 	}
 }
 
+func (r *clusterRun) showMemoryLosses(losses []clusterview.MemoryLoss) {
+	for _, l := range losses[:min(len(losses), problemsShown)] {
+		r.out.Printf("  note: %s\n", l.Text)
+	}
+	if more := len(losses) - problemsShown; more > 0 {
+		r.out.Printf("  note: and %d more; -o json lists all\n", more)
+	}
+}
+
 func (k *clusterCommand) checkCommand() *cobra.Command {
 	want := clusterview.Expectations{}
 	cmd := &cobra.Command{
@@ -49,7 +58,8 @@ is unavailable or no server is reachable. The first line of output is the status
 If the user lacks a permission that the check needs, the status is UNKNOWN and the exit code is 2.
 
 Lines that start with "at risk" list the buckets and streams that the loss of one server or one zone would take down.
-They do not change the exit code.`,
+Lines that start with "note" include the memory buckets that have lost their contents within the last hour. Neither
+kind changes the exit code.`,
 		Args: cli.Args(""),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			err := k.run(func(ctx context.Context, r *clusterRun, _ []string) error { return r.check(ctx, want) })(cmd, args)
@@ -79,7 +89,9 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 	code, risks := clusterview.WorstLevel(problems), r.cluster.Risks(ctx, v)
 	withoutBackup, tolerance := v.WithoutBackup(backup.LockBucket), v.Tolerance()
 	if r.out.Structured() {
-		if err := r.out.Object(clusterview.NewCheckRecord(problems, risks, withoutBackup, tolerance)); err != nil {
+		record := clusterview.NewCheckRecord(problems, risks, withoutBackup, tolerance)
+		record.MemoryLost = v.MemoryLosses()
+		if err := r.out.Object(record); err != nil {
 			return err
 		}
 	} else {
@@ -100,6 +112,7 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 		for _, account := range withoutBackup {
 			r.out.Printf("  note: account %s has no continuous backup\n", account)
 		}
+		r.showMemoryLosses(v.MemoryLosses())
 	}
 	if code == clusterview.OK {
 		return nil

@@ -46,6 +46,15 @@ func FirstHistory(created time.Time) *History {
 	return &History{ID: strconv.FormatInt(created.UnixNano(), 36), Cause: CauseCreate, Time: created.UTC()}
 }
 
+// RecentMemoryLoss returns when the stream lost the contents of its memory if that was within the last hour, and otherwise
+// the zero time. h may be nil.
+func (h *History) RecentMemoryLoss(now time.Time) time.Time {
+	if h == nil || h.Cause != CauseMemoryLost || now.Sub(h.Time) >= time.Hour {
+		return time.Time{}
+	}
+	return h.Time
+}
+
 // OrFirst returns h, or FirstHistory if h is nil because the server reports no histories.
 func (h *History) OrFirst(created time.Time) *History {
 	if h == nil {

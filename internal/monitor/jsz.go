@@ -115,6 +115,9 @@ type StreamDetail struct {
 	Digest         *ReplicaDigest          `json:"digest,omitempty"`
 	Leading        bool                    `json:"leading,omitempty"` // this server leads it; only with JszQuery.Lost
 
+	// MemoryLost is when a memory stream lost its contents. It is reported for an hour, and only with JszQuery.Lost.
+	MemoryLost time.Time `json:"memory_lost,omitzero"`
+
 	Window     *api.WindowInfo       `json:"retention_window,omitempty"`
 	keyCounts  func() *api.KeyCounts // see Stream
 	lockCounts func() api.LockCounts
@@ -322,6 +325,9 @@ func streamDetail(s Stream, q JszQuery) StreamDetail {
 		Name: s.Info.Config.Name, Created: s.Info.Created, Cluster: s.Info.Cluster,
 		State: s.Info.State, Mirror: s.Info.Mirror, Sources: s.Info.Sources, Leading: q.Lost && s.Leader,
 		Window: s.Info.Window, keyCounts: s.KeyCounts, lockCounts: s.LockCounts,
+	}
+	if q.Lost {
+		d.MemoryLost = s.Info.History.RecentMemoryLoss(time.Now())
 	}
 	if q.Config {
 		c := s.Info.Config

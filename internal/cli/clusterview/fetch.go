@@ -260,7 +260,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 				if s.Window != nil {
 					g.windowBytes, g.undoLost = s.Window.Bytes, !s.Window.UndoLost.IsZero()
 				}
-				g.mirror, g.sources, g.applied = s.Mirror, s.Sources, applied[k]
+				g.mirror, g.sources, g.applied, g.memoryLost = s.Mirror, s.Sources, applied[k], s.MemoryLost
 				found[k] = g
 			}
 		}
@@ -312,6 +312,7 @@ func (v *View) fetchAccount(ctx context.Context, c Client) error {
 			Replicas int    `json:"num_replicas"`
 		} `json:"config"`
 		Cluster *api.ClusterInfo        `json:"cluster"`
+		History *api.History            `json:"cleat_history"`
 		Mirror  *api.StreamSourceInfo   `json:"mirror"`
 		Sources []*api.StreamSourceInfo `json:"sources"`
 		State   struct {
@@ -319,7 +320,10 @@ func (v *View) fetchAccount(ctx context.Context, c Client) error {
 		} `json:"state"`
 	}](ctx, c.Client)
 	for _, s := range streams {
-		v.addListed(&Group{Stream: s.Config.Name, Replicas: s.Config.Replicas, Bytes: s.State.Bytes, mirror: s.Mirror, sources: s.Sources}, s.Cluster)
+		v.addListed(&Group{
+			Stream: s.Config.Name, Replicas: s.Config.Replicas, Bytes: s.State.Bytes, mirror: s.Mirror, sources: s.Sources,
+			memoryLost: s.History.RecentMemoryLoss(time.Now()),
+		}, s.Cluster)
 	}
 	for _, s := range unavailable {
 		v.addListed(&Group{Stream: s.Name, Replicas: s.Replicas, Lost: s.Lost, Unavailable: true}, s.Cluster)

@@ -154,9 +154,14 @@ type CheckRecord struct {
 
 	WithoutBackup []string   `json:"without_backup,omitempty"` // see View.WithoutBackup; never changes the status
 	Tolerance     *Tolerance `json:"tolerance,omitempty"`      // never changes the status
+
+	MemoryLost []MemoryLoss `json:"memory_lost,omitempty"` // never changes the status
 }
 
 // NewCheckRecord summarizes the problems of a check.
 func NewCheckRecord(problems []Problem, risks []Risk, withoutBackup []string, tolerance *Tolerance) CheckRecord {
-	return CheckRecord{LevelNames[WorstLevel(problems)], append([]Problem{}, problems...), risks, withoutBackup, tolerance}
+	return CheckRecord{
+		Status: LevelNames[WorstLevel(problems)], Problems: append([]Problem{}, problems...), AtRisk: risks,
+		WithoutBackup: withoutBackup, Tolerance: tolerance,
+	}
 }

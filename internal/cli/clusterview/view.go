@@ -99,6 +99,8 @@ type Group struct {
 	windowBytes uint64 // of its retention window
 	undoLost    bool   // see api.WindowInfo
 
+	memoryLost time.Time // see monitor.StreamDetail
+
 	mirror  *api.StreamSourceInfo
 	sources []*api.StreamSourceInfo
 }
