@@ -27,7 +27,7 @@ func TestHeldUpgradeAndRollback(t *testing.T) {
 		no_auth_user: app
 		accounts { APP { jetstream: enabled, users: [{user: app, password: pw}] }, $SYS { users: [{user: sys, password: pw}] } }`)
 	released := servers[0].Command
-	w := &rollbackWork{t: t, servers: servers, kept: map[string]string{}}
+	w := &rollbackWork{t: t, servers: servers, kept: map[string]string{}, memory: startMemoryLoads(t, servers, 3)}
 	w.round()
 	format := max(meta.FormatHeld, formatOf(servers[0].Connect(t))) // Older releases do not report theirs.
 	roll := func(command []string) {
@@ -49,6 +49,7 @@ func TestHeldUpgradeAndRollback(t *testing.T) {
 	w.round()
 	w.expectFormat(format)
 
+	w.memory = append(w.memory, startMemoryLoads(t, servers, 2)...) // Two replicas have no quorum after the loss of a disk.
 	roll(released)
 	for _, s := range servers {
 		if log := s.LogTail(100_000); strings.Contains(log, "unknown kind") || strings.Contains(log, "newer version") {
@@ -87,6 +88,7 @@ type rollbackWork struct {
 	t       *testing.T
 	servers []*process.Server
 	kept    map[string]string
+	memory  memoryLoads
 	rounds  int
 }
 
@@ -109,6 +111,7 @@ func formatOf(nc *nats.Conn) int {
 
 // settle waits until every replica is current.
 func (w *rollbackWork) settle() {
+	w.memory.verify(w.t, w.servers)
 	for round := range w.rounds {
 		for _, name := range []string{"KV_FILE", "KV_ROCKS", "KV_MIRROR", "WORK"} {
 			whole(w.t, w.servers, fmt.Sprint(name, round))

@@ -40,6 +40,8 @@ func TestRollingUpgrade(t *testing.T) {
 	_, err = memory.Put(testContext(t), "k", nil)
 	must(t, err)
 
+	busy := startMemoryLoads(t, servers, 3, 2)
+
 	before, err := js.AccountInfo(testContext(t)) // The old servers may have the features of the new ones already.
 	must(t, err)
 
@@ -62,6 +64,7 @@ func TestRollingUpgrade(t *testing.T) {
 		must(t, s.Start())
 		whole(t, servers, "KV_ROLL")
 		whole(t, servers, "KV_MEMORY")
+		busy.verify(t, servers)
 		_, err = memory.Update(testContext(t), "k", nil, uint64(i+1)) // Its replica was replaced, and nothing lost.
 		must(t, err)
 
@@ -116,11 +119,38 @@ func TestRollingUpgrade(t *testing.T) {
 			})
 		}
 	}
+	for _, l := range busy {
+		l.AwaitPuts()
+	}
 	total := 0
 	for _, c := range clients {
 		total += c.written
 	}
 	t.Logf("%d writes and reads during the upgrade, %d values kept", total, len(kept))
+}
+
+// memoryLoads are busy memory buckets. The first has three replicas.
+type memoryLoads []*process.MemoryLoad
+
+func startMemoryLoads(t *testing.T, servers []*process.Server, replicas ...int) (all memoryLoads) {
+	js, err := jetstream.New(servers[0].Connect(t, nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond)))
+	must(t, err)
+	for _, n := range replicas {
+		all = append(all, process.StartMemoryLoad(t, js, n))
+	}
+	return all
+}
+
+// verify checks the buckets after a restart, and waits until they can bear another.
+func (all memoryLoads) verify(t *testing.T, servers []*process.Server) {
+	t.Helper()
+	for _, l := range all {
+		l.Verify()
+	}
+	for _, s := range servers {
+		must(t, s.Poll(time.Minute, s.Healthy))
+	}
+	whole(t, servers, all[0].Stream)
 }
 
 // newFeatures asks for what only new servers know, of each server. While there are old ones it is refused, since those would stop at the first

@@ -5,6 +5,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cleatkv/cleat/test/process"
 )
 
 var pauseFor = flag.Duration("pause", 4*time.Second, "how long a stopped server of a cluster stays stopped")
@@ -18,6 +20,10 @@ func TestChaosClusterKill(t *testing.T) {
 	f := newFleet(t, false)
 	f.writers()
 	p := newProgress(t, f.servers, f.book)
+	var memory []*process.MemoryLoad
+	for _, replicas := range []int{2, 3} {
+		memory = append(memory, process.StartMemoryLoad(t, newSession(t, f.servers[0]).js, replicas))
+	}
 	var pauses []time.Duration
 	for kill := range *kills {
 		f.calm()
@@ -32,6 +38,9 @@ func TestChaosClusterKill(t *testing.T) {
 		}
 		f.resumed(time.Now(), resumeMax, f.all()...)
 		f.untilHealth(lead, true, 30*time.Second)
+		for _, m := range memory {
+			m.Verify()
+		}
 		if t.Failed() {
 			break
 		}

@@ -28,7 +28,7 @@ const (
 var lyingSyncs = []string{"-e", "trace=fsync,fdatasync,sync_file_range,msync", "-e", "inject=fsync,fdatasync,sync_file_range,msync:retval=0"}
 
 // TestPowerCut cuts the power under load again and again: everything acknowledged has to be there, in
-// buckets of both engines on disk, and so have buckets that were created meanwhile.
+// buckets of both engines on disk, and so have buckets that were created meanwhile. A memory bucket has to accept puts again.
 func TestPowerCut(t *testing.T) {
 	effort.Long(t)
 	t.Logf("replay the cuts with: go test ./test/chaos -run 'TestPowerCut$' -v -cuts %d -clients %d -seed %d", *cuts, *clients, *seed)
@@ -38,6 +38,7 @@ func TestPowerCut(t *testing.T) {
 	server := openServer(t, dir, nil)
 	books := []*ledger.Ledger{ledger.New("file"), ledger.New("rocksdb")}
 	stop := startLoad(t, server, books)
+	memory := process.StartMemoryLoad(t, newSession(t, server).js, 1)
 	made := newFounder(t, server)
 	stopFounder := made.start()
 
@@ -63,6 +64,7 @@ func TestPowerCut(t *testing.T) {
 				t.Errorf("cut %d: %s", cycle+1, line)
 			}
 		}
+		memory.AwaitPuts()
 		for _, problem := range made.verify() {
 			t.Errorf("cut %d: %s", cycle+1, problem)
 		}

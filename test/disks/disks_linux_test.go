@@ -29,6 +29,7 @@ func TestWellUsedDisks(t *testing.T) {
 		t.Run(engine, func(t *testing.T) {
 			s := newSite(t, engine, 4, nil)
 			holders, spare := s.byUse()
+			memory := process.StartMemoryLoad(t, s.connect(s.URLs(0)), 3)
 			s.leaveFree(wellUsed, s.Servers...)
 			s.scaleUp(spare) // First, because a replica is otherwise rebuilt on the spare server.
 			s.verify(spare)
@@ -40,6 +41,7 @@ func TestWellUsedDisks(t *testing.T) {
 			s.scaleDown(holders[1])
 
 			s.freeFullDisks()
+			memory.Verify()
 			s.stop()
 			for _, server := range s.Servers {
 				s.verify(server)

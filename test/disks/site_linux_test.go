@@ -132,15 +132,19 @@ func wellUsed(size int64) int64 { return size * (100 - *fullness) / 100 }
 // refusing is a little less than the free space that a server requires for writes.
 func refusing(size int64) int64 { return min(size/5, 256<<20) * 9 / 10 }
 
-func (s *site) open(urls string) jetstream.KeyValue {
+func (s *site) connect(urls string) jetstream.JetStream {
 	nc, err := nats.Connect(urls, nats.Secure(s.TLS), nats.UserInfo(process.App, process.Password), nats.DontRandomize(), nats.Name("jürgen’s 服务"),
 		nats.Timeout(time.Minute), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
 	s.must(err)
 	s.t.Cleanup(nc.Close)
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(20*time.Second))
 	s.must(err)
-	var kv jetstream.KeyValue
-	wait.For(s.t, "the bucket", func() error {
+	return js
+}
+
+func (s *site) open(urls string) (kv jetstream.KeyValue) {
+	js := s.connect(urls)
+	wait.For(s.t, "the bucket", func() (err error) {
 		kv, err = js.KeyValue(context.Background(), bucket)
 		return err
 	})

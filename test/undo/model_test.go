@@ -203,7 +203,11 @@ func TestToolMatchesWholeHistory(t *testing.T) {
 	var models []*model
 	for seed := range effort.Pick(3, 12) {
 		traffic := process.Traffics[seed%3]
-		m := &model{agedUser: agedUser{T: t, aged: a, bucket: a.Add(t, fmt.Sprint(traffic, seed), traffic)},
+		var flags []string
+		if seed%4 == 2 && !testing.Short() { // On a single server, the restart in Age would empty it.
+			flags = []string{"--storage", "memory", "--retain", a.Retain.String()}
+		}
+		m := &model{agedUser: agedUser{T: t, aged: a, bucket: a.Add(t, fmt.Sprint(traffic, seed), traffic, flags...)},
 			random: rand.New(rand.NewPCG(uint64(seed), 81)), firsts: map[uint64]uint64{}}
 		m.write(6)
 		models = append(models, m)
