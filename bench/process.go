@@ -19,14 +19,20 @@ import (
 // server is a running server process.
 type server struct{ *process.Program }
 
-// startServer starts a server that the kernel kills when this program ends.
-func startServer(args []string, dir, log string) (s server, err error) {
+// startServer starts a server that the kernel kills when this program ends. syncDelay is added to each of its fsyncs.
+func startServer(args []string, dir, log string, syncDelay time.Duration) (s server, err error) {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	started := make(chan struct{})
 	go func() {
-		runtime.LockOSThread() // Pdeathsig fires when the forking thread ends.
-		defer runtime.UnlockOSThread()
+		runtime.LockOSThread() // Pdeathsig fires when the forking thread ends. It ends with this goroutine; see delaySyncs.
+		if syncDelay > 0 {
+			err = delaySyncs(syncDelay)
+		}
+		if err != nil {
+			close(started)
+			return
+		}
 		p, failed := process.Spawn(cmd, log)
 		s, err = server{p}, failed
 		close(started)
