@@ -10,8 +10,8 @@ import (
 // The lanes of a connection are bounded by making watchers wait: a local one asks Account.Room before each turn. One on
 // another server does too, and that server learns of a full connection through a subscription to PausePrefix.
 
-// PausePrefix, followed by the subject of a client's subscription, asks the other servers to deliver no more to it. Older
-// servers ignore such a subscription.
+// PausePrefix precedes the subject of a client's subscription in a request to the other servers to deliver no more to it.
+// Older servers ignore such a subscription.
 const PausePrefix = "$JS.PAUSE."
 
 const (

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // positions holds the durable consumers of one stream. They are read before any stream of the checkpoint. A worker
@@ -19,6 +20,7 @@ type positions struct {
 }
 
 type position struct {
+	Name      string             `json:"name"`
 	Config    api.ConsumerConfig `json:"config"`
 	Delivered api.SequenceInfo   `json:"delivered"`
 	AckFloor  api.SequenceInfo   `json:"ack_floor"`
@@ -31,35 +33,37 @@ func (s source) positions(ctx context.Context, info *api.StreamInfo) (*positions
 		return p, nil
 	}
 	// There may be a fleet of watchers, so ask without them first.
-	listed, total, err := s.readPositions(ctx, info.Config.Name, []byte(api.ListReplicated), p)
-	if err != nil || listed == total {
-		return p, err
+	all, total, err := s.consumerPage(ctx, info.Config.Name, []byte(api.ListReplicated))
+	if err == nil && len(all) < total {
+		all, err = natskv.ListAll(func(c position) string { return c.Name }, func(offset int) ([]position, int, error) {
+			return s.consumerPage(ctx, info.Config.Name, map[string]int{"offset": offset})
+		})
 	}
-	for offset := 0; offset < total && listed > 0 && err == nil; offset += listed {
-		listed, total, err = s.readPositions(ctx, info.Config.Name, map[string]int{"offset": offset}, p)
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	for _, c := range all {
+		if c.Config.Durable != "" {
+			p.consumers[c.Config.Durable] = c
+		}
+	}
+	return p, nil
 }
 
-// readPositions adds the durable consumers on one page of a stream's list to p.
-func (s source) readPositions(ctx context.Context, stream string, request any, p *positions) (listed, total int, err error) {
+// consumerPage returns one page of a stream's consumers, and their total number.
+func (s source) consumerPage(ctx context.Context, stream string, request any) ([]position, int, error) {
 	var page struct {
 		Total     int        `json:"total"`
 		Consumers []position `json:"consumers"`
 		Missing   []string   `json:"missing"`
 	}
 	if err := s.request(ctx, "CONSUMER.LIST."+stream, request, &page); err != nil {
-		return 0, 0, fmt.Errorf("list consumers: %w", err)
+		return nil, 0, fmt.Errorf("list consumers: %w", err)
 	}
 	if len(page.Missing) > 0 {
-		return 0, 0, fmt.Errorf("consumer %s is unavailable", page.Missing[0])
+		return nil, 0, fmt.Errorf("consumer %s is unavailable", page.Missing[0])
 	}
-	for _, c := range page.Consumers {
-		if c.Config.Durable != "" {
-			p.consumers[c.Config.Durable] = c
-		}
-	}
-	return len(page.Consumers), page.Total, nil
+	return page.Consumers, page.Total, nil
 }
 
 // state returns the consumer's state in a stream that ends at revision last. It omits the individual acknowledgements
