@@ -62,10 +62,13 @@ type lane struct {
 	paused bool // that server has been asked to pause
 }
 
-// paces reports whether a message is a delivery of a bucket's watcher. Another server's message is known only by its
-// subjects.
+// paces reports whether a message is a delivery of a bucket's watcher, or a chunk of a backup. Another server's message is
+// known only by its subjects.
 func (d *delivery) paces() bool {
-	return strings.HasPrefix(d.msg.Reply, AckPrefix) && strings.HasPrefix(d.msg.Subject, "$KV.") && !d.batch.Unpaced
+	if strings.HasPrefix(d.msg.Reply, AckPrefix) {
+		return strings.HasPrefix(d.msg.Subject, "$KV.") && !d.batch.Unpaced
+	}
+	return strings.HasPrefix(d.msg.Reply, "$JS.SNAPSHOT.ACK.") && d.from == nil
 }
 
 // isHeartbeat reports whether a message is a consumer's idle heartbeat. One that would wait in a lane is dropped. It would

@@ -162,6 +162,19 @@ func TestPacingKeepsTheLinkBusyAndLetsPongsPass(t *testing.T) {
 	}
 }
 
+func TestPongOvertakesABackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := New().Account(GlobalAccount)
+		s := connectSlow(t, a, mbit, "backup")
+		for range 16 {
+			a.Publish(nil, "_INBOX.backup", "$JS.SNAPSHOT.ACK.KV_b.x.1.1", nil, make([]byte, 128<<10))
+		}
+		if took := s.ping(); took > 1500*time.Millisecond {
+			t.Errorf("a PONG takes %v", took)
+		}
+	})
+}
+
 func TestQuietWatcherIsNotDelayed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := New().Account(GlobalAccount)
