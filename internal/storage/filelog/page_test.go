@@ -29,6 +29,7 @@ func openPaged(t *testing.T, fs *simfs.FS, allow bool, model map[string]string) 
 	p := &pagedEngine{t: t, fs: fs, allow: allow, model: model}
 	store, err := OpenStore(fs, "store", WithPaging(func() bool { return p.allow }), WithBlockBytes(8<<10, 64<<10), func(s *Store) {
 		s.tuning.pageBytes, s.tuning.pendingBytesMin, s.tuning.pendingBytesMax = 256, 1<<10, 8<<10
+		s.tuning.allSmallBytes = 0
 	})
 	p.must(err)
 	e, err := store.Open("e", storage.Options{Compress: len(model)%2 == 1})

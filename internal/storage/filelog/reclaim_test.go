@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
@@ -100,4 +103,94 @@ func TestDropNeedsNoSpace(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A small window drops each value soon after a delete has copied it there. Compaction must not keep writing those values,
+// because only the checkpoint that follows frees their space.
+func TestCompactionDoesNotChaseASmallWindow(t *testing.T) {
+	const windowValues, valueBytes, space = 3, 500 << 10, 3 << 20
+	const valuesMax = 2 * space / valueBytes
+	for name, compact := range map[string]func(storage.Engine) (bool, error){
+		"Reclaim": func(e storage.Engine) (bool, error) { return e.(storage.Reclaimer).Reclaim(space) },
+		"Compact": storage.Engine.Compact,
+	} {
+		t.Run(name, func(t *testing.T) {
+			fs := simfs.New(1, simfs.Journal)
+			e := open(t, fs, filelog.WithPaging(func() bool { return true }))
+			retained := func(n int) string { return fmt.Sprintf("%s%08d", storage.AuxBulk, n) }
+			value, next := make([]byte, valueBytes), 0
+			replaceWindow := func() error {
+				tx := e.Begin()
+				for range windowValues {
+					tx.DeleteAux(retained(next))
+					tx.SetAux(retained(next+windowValues), value)
+					next++
+				}
+				return tx.Commit(storage.Applied{Index: uint64(next)})
+			}
+			noError(t, replaceWindow())
+			for range 8 { // Until a lap has written pages.
+				_, err := e.Compact()
+				noError(t, err)
+			}
+			noError(t, replaceWindow(), e.Checkpoint())
+
+			var written atomic.Int64
+			var deleter sync.WaitGroup
+			wrote := make(chan struct{}, 1)
+			deleter.Go(func() {
+				for range wrote {
+					if err := replaceWindow(); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+			fs.SetHook(func(op simfs.Op) error {
+				if strings.HasPrefix(op.Kind, "write") && strings.Contains(op.Path, "block-") && written.Add(1) < 200 {
+					select {
+					case wrote <- struct{}{}:
+					default:
+					}
+					time.Sleep(2 * time.Millisecond) // A mutex goes to a goroutine that has waited this long.
+				}
+				return nil
+			})
+			for range 8 {
+				written.Store(0)
+				_, err := compact(e)
+				noError(t, err)
+				if n := written.Load(); n > 2*valuesMax { // A step writes a value and a page.
+					t.Errorf("one call wrote to blocks %d times", n)
+				}
+			}
+			fs.SetHook(nil)
+			close(wrote)
+			deleter.Wait()
+			noError(t, e.(*filelog.Engine).Verify(), e.Close())
+		})
+	}
+}
+
+func TestSmallWindowTakesNoSpaceOnASmallDisk(t *testing.T) {
+	const deletes, valueBytes = 40, 500 << 10
+	fs := simfs.New(1, simfs.Journal)
+	fs.SetCapacity(300 << 20)
+	e := open(t, fs, filelog.WithPaging(func() bool { return true }))
+	retained := func(n int) string { return fmt.Sprintf("%s%08d", storage.AuxBulk, n) }
+	for n := range deletes {
+		tx := e.Begin()
+		tx.SetAux(retained(n+2), make([]byte, valueBytes))
+		tx.DeleteAux(retained(n))
+		noError(t, tx.Commit(storage.Applied{Index: uint64(n + 1)}))
+		if n == deletes/2 {
+			for range 8 { // Until a lap has written the window.
+				_, err := e.Compact()
+				noError(t, err)
+			}
+		}
+	}
+	if taken := blockFiles(t, fs); taken > 3*valueBytes {
+		t.Errorf("%d bytes of blocks for a window of two values", taken)
+	}
+	noError(t, e.Close())
 }
