@@ -68,9 +68,6 @@ func (a *Account) insertWith(s *Sub, changed func(subj string)) {
 	a.broker.counters.inserts.Add(1)
 	a.announce(s, 1)
 	a.countService(s, 1)
-	if s.pauses() {
-		a.broker.congestion.Add(1)
-	}
 	a.observe(s, true)
 	if s.remote != nil || s.announced() {
 		a.DoubtDeliveries(s.subject)
@@ -91,9 +88,6 @@ func (a *Account) removeWith(s *Sub, changed func(subj string)) {
 	a.broker.counters.removes.Add(1)
 	a.announce(s, -1)
 	a.countService(s, -1)
-	if s.pauses() {
-		a.broker.congestion.Add(-1)
-	}
 	a.observe(s, false)
 	changed(s.subject)
 	if a.imports.any.Load() {

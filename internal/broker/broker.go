@@ -35,8 +35,6 @@ type Broker struct {
 	counters counters
 	present  directory
 
-	congestion atomic.Int64 // the clients with lanes, and the pauses of other servers; at 0, Account.Room need not search
-
 	requestObserver atomic.Pointer[RequestObserver]
 
 	// Guard must be set before the first client connects. Without it, grants permit nothing.

@@ -157,8 +157,8 @@ func (c *Client) drop() {
 	}
 	clear(o.queue)
 	o.queue = nil
-	for l := range o.pace.lanes {
-		o.dropLane(l)
+	for len(o.pace.lanes) > 0 {
+		o.dropLane(o.pace.lanes[0])
 	}
 	c.countUnread(0)
 }

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"bytes"
+	"container/heap"
 	"slices"
 	"strings"
 	"time"
@@ -18,8 +19,7 @@ import (
 // room.go for the bounds of the lanes, and ADR 115 for the reasons.
 
 const (
-	laneQuantum = 4 << 10     // bytes that a lane may send in one round
-	laneQuiet   = time.Second // a subscription that has had no lane for this long is served first
+	laneQuiet = time.Second // the first message of a subscription that has had no lane for this long goes first
 
 	pollMin     = time.Millisecond
 	pollMax     = 32 * time.Millisecond
@@ -46,20 +46,54 @@ type pacer struct {
 	meter meter
 	held  int // the part of outbox.bytes that is in lanes
 
-	quiet, busy []*lane       // in the order of service; quiet ones go first, and each is in one list
-	wake        chan struct{} // nil unless Client.pump is running, as it is while held is above 0
+	lanes lanes
+	share int64         // the bytes that a lane would have sent so far if it had always had an equal share
+	wake  chan struct{} // nil unless Client.pump is running, as it is while held is above 0
 }
 
 // lane is the messages that wait for one subscription.
 type lane struct {
-	sub     *Sub
-	chunks  chunks
-	sizes   []int32 // of the messages in chunks
-	bytes   int
-	deficit int // the bytes that it may still send in this round; negative after a large message
+	sub    *Sub
+	chunks chunks
+	sizes  []int32 // of the messages in chunks
+	bytes  int
+
+	due   int64 // the pacer.share at which its first message is due
+	quiet bool  // that message goes first regardless
+	index int   // in pacer.lanes
 
 	remote bool // its watcher runs on another server
 	paused bool // that server has been asked to pause
+}
+
+// lanes is a heap in the order of service. It implements weighted fair queuing, so a subscription's share of the link does
+// not depend on the size of its messages, or on how often its lane runs empty.
+type lanes []*lane
+
+func (h lanes) Len() int { return len(h) }
+
+func (h lanes) Less(i, j int) bool {
+	if h[i].quiet != h[j].quiet {
+		return h[i].quiet
+	}
+	return h[i].due < h[j].due
+}
+
+func (h lanes) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].index, h[j].index = i, j
+}
+
+func (h *lanes) Push(x any) {
+	l := x.(*lane)
+	l.index, *h = len(*h), append(*h, l)
+}
+
+func (h *lanes) Pop() any {
+	last := len(*h) - 1
+	l := (*h)[last]
+	(*h)[last], *h = nil, (*h)[:last]
+	return l
 }
 
 // paces reports whether a message is a delivery of a bucket's watcher, or a chunk of a backup. Another server's message is
@@ -95,7 +129,7 @@ func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunk {
 		return nil
 	case s.lane != nil:
 	case paced && (p.held > 0 || p.meter.credit <= 0):
-		c.openLane(s, d.arrived)
+		c.openLane(s, n, d.arrived)
 	default:
 		if p.held > 0 {
 			o.precedeInfo(d.msg.Data)
@@ -129,19 +163,14 @@ func (c *Client) measure(now time.Time) {
 	o.pace.meter.measure(now, o.bytes-o.pace.held+o.pace.conn.Unsent())
 }
 
-// openLane gives a subscription an empty lane. c.out.mu is held.
-func (c *Client) openLane(s *Sub, remote bool) {
+// openLane gives a subscription a lane for a message of about n bytes. c.out.mu is held.
+func (c *Client) openLane(s *Sub, n int, remote bool) {
 	p := &c.out.pace
-	s.lane = &lane{sub: s, remote: remote}
-	if time.Since(s.laneClosed) > laneQuiet {
-		p.quiet = append(p.quiet, s.lane)
-	} else {
-		p.busy = append(p.busy, s.lane)
-	}
+	s.lane = &lane{sub: s, due: max(s.laneDue, p.share) + int64(n), quiet: time.Since(s.laneClosed) > laneQuiet, remote: remote}
+	heap.Push(&p.lanes, s.lane)
 	if p.wake == nil {
 		p.wake = make(chan struct{}, 1)
-		s.account.broker.congestion.Add(1)
-		go c.pump(s.account.broker, p.wake)
+		go c.pump(p.wake)
 	}
 }
 
@@ -154,8 +183,7 @@ func (p *pacer) wakePump() {
 
 // pump moves messages from the lanes to the socket until the lanes are empty, as they are once the connection ends. It
 // polls, because a socket does not report when its queue gets short.
-func (c *Client) pump(b *Broker, wake <-chan struct{}) {
-	defer b.congestion.Add(-1)
+func (c *Client) pump(wake <-chan struct{}) {
 	paused := make(pauses)
 	defer paused.lift()
 
@@ -167,7 +195,7 @@ func (c *Client) pump(b *Broker, wake <-chan struct{}) {
 		o.mu.Lock()
 		now := time.Now()
 		c.measure(now)
-		moved := o.serveLanes(now)
+		moved := o.serveLanes()
 		stalled := min(now.Sub(began), now.Sub(p.meter.progress))
 		if p.held > stalledHeldMax && stalled > p.conn.WriteDeadline() {
 			c.drop()
@@ -176,7 +204,7 @@ func (c *Client) pump(b *Broker, wake <-chan struct{}) {
 		crowded, eased := c.lanesToPause(len(paused) > 0)
 		done, idle := p.held == 0, p.meter.unsent == 0
 		if done {
-			p.quiet, p.busy, p.wake = nil, nil, nil
+			p.lanes, p.wake = nil, nil
 		}
 		o.mu.Unlock()
 
@@ -212,32 +240,20 @@ func (c *Client) pump(b *Broker, wake <-chan struct{}) {
 	}
 }
 
-// serveLanes moves messages from the lanes to the queue while there is credit, and reports whether it has moved any. The
-// lanes share the credit equally, by deficit round robin. o.mu is held, so it moves a bounded amount.
-func (o *outbox) serveLanes(now time.Time) (moved bool) {
+// serveLanes moves messages from the lanes to the queue while there is credit, and reports whether it has moved any. o.mu is
+// held, so it moves a bounded amount.
+func (o *outbox) serveLanes() (moved bool) {
 	p := &o.pace
-	for before := p.held; p.held > 0 && p.meter.credit > 0 && before-p.held < flushAt; moved = p.held < before {
-		list := &p.busy
-		if len(p.quiet) > 0 {
-			list = &p.quiet
-		}
-		l := (*list)[0]
-		(*list)[0], *list = nil, (*list)[1:]
-		for l.deficit += laneQuantum; l.bytes > 0 && l.deficit > 0; {
-			l.deficit -= o.advance(l)
-		}
-		if l.bytes > 0 {
-			p.busy = append(p.busy, l)
-		} else {
-			l.sub.laneClosed = now
-		}
+	before := p.held
+	for p.held > 0 && p.meter.credit > 0 && before-p.held < flushAt {
+		o.advance(p.lanes[0])
 	}
-	return moved
+	return p.held < before
 }
 
-// advance moves the oldest message of a lane to the queue, and returns its size. o.mu is held.
-func (o *outbox) advance(l *lane) int {
-	n, from := int(l.sizes[0]), l.chunks[0]
+// advance moves the oldest message of a lane to the queue. o.mu is held.
+func (o *outbox) advance(l *lane) {
+	p, n, from := &o.pace, int(l.sizes[0]), l.chunks[0]
 	to := o.queue.room(n)
 	to.b = append(to.b, from.b[from.off:from.off+n]...)
 	from.off += n
@@ -245,12 +261,20 @@ func (o *outbox) advance(l *lane) int {
 		release(l.chunks.pop())
 	}
 	l.sizes, l.bytes = l.sizes[1:], l.bytes-n
-	if l.bytes == 0 {
-		l.sub.lane = nil
+	p.held -= n
+	p.meter.spend(n)
+
+	p.share += int64(n / len(p.lanes))
+	if !l.quiet {
+		p.share = max(p.share, l.due-int64(n))
 	}
-	o.pace.held -= n
-	o.pace.meter.spend(n)
-	return n
+	if l.bytes == 0 {
+		l.sub.lane, l.sub.laneDue, l.sub.laneClosed = nil, l.due, time.Now()
+		heap.Remove(&p.lanes, l.index)
+		return
+	}
+	l.due, l.quiet = l.due+int64(l.sizes[0]), false
+	heap.Fix(&p.lanes, l.index)
 }
 
 const (
@@ -266,40 +290,28 @@ func (o *outbox) precedeInfo(data []byte) {
 	}
 	_, rest, _ := bytes.Cut(data, []byte(infoSubjectKey))
 	to, _, _ := bytes.Cut(rest, []byte(`"`))
-	for l := range o.pace.lanes {
-		if l.sub.subject == view(to) {
-			o.advance(l)
-		}
-	}
-}
-
-// lanes yields the lanes that are not empty.
-func (p *pacer) lanes(yield func(*lane) bool) {
-	for _, list := range [...][]*lane{p.quiet, p.busy} {
-		if slices.ContainsFunc(list, func(l *lane) bool { return l.bytes > 0 && !yield(l) }) {
-			return
-		}
+	if i := slices.IndexFunc(o.pace.lanes, func(l *lane) bool { return l.sub.subject == view(to) }); i >= 0 {
+		o.advance(o.pace.lanes[i])
 	}
 }
 
 // emptyLanes moves all waiting messages to the queue, because the connection is about to end. o.mu is held.
 func (o *outbox) emptyLanes() {
-	for l := range o.pace.lanes {
-		for l.bytes > 0 {
-			o.advance(l)
-		}
+	for len(o.pace.lanes) > 0 {
+		o.advance(o.pace.lanes[0])
 	}
 	o.pace.wakePump()
 }
 
-// dropLane discards the messages of a lane. It stays in its list until its turn. o.mu is held.
+// dropLane discards the messages of a lane. o.mu is held.
 func (o *outbox) dropLane(l *lane) {
 	for _, k := range l.chunks {
 		release(k)
 	}
 	o.bytes -= l.bytes
 	o.pace.held -= l.bytes
-	l.chunks, l.sizes, l.bytes, l.sub.lane = nil, nil, 0, nil
+	l.sub.lane = nil
+	heap.Remove(&o.pace.lanes, l.index)
 	o.pace.wakePump()
 }
 

@@ -117,10 +117,6 @@ func connectSlow(t *testing.T, a *Account, rate int, sids ...string) *slowSocket
 	t.Cleanup(func() {
 		s.client.Kill()
 		s.client.Close()
-		synctest.Wait()
-		if n := a.broker.congestion.Load(); n != 0 {
-			t.Errorf("the broker still counts %d congested clients", n)
-		}
 	})
 	return s
 }
@@ -210,6 +206,33 @@ func TestWatchersShareTheLinkByBytes(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		if large, small := 100*len(s.received("large")), len(s.received("small")); small < large-300 || large < small-300 {
 			t.Errorf("%d kB of large values, and %d kB of small ones", large, small)
+		}
+	})
+}
+
+// Each watcher refills its lane only when it has run empty.
+func TestSmallValuesGetTheirShareBesideLargeOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := New().Account(GlobalAccount)
+		sids := []string{"small"}
+		for i := range 19 {
+			sids = append(sids, strconv.Itoa(i))
+		}
+		s := connectSlow(t, a, 2*mbit, sids...)
+		for range 400 {
+			for _, sid := range sids {
+				switch {
+				case a.Room("_INBOX."+sid, 0) == 0:
+				case sid == "small":
+					deliverValues(a, sid, 80, 160)
+				default:
+					deliverValues(a, sid, 1, 100_000)
+				}
+			}
+			time.Sleep(250 * time.Millisecond)
+		}
+		if got, share := 200*len(s.received("small")), 100*2*mbit/20; got < share/2 || got > share*3/2 {
+			t.Errorf("the small values got %d bytes, but their share is %d", got, share)
 		}
 	})
 }
@@ -384,6 +407,19 @@ func (r route) Forward(_ *Account, to string, m *Msg, plain bool, queues []strin
 	out.Flush()
 }
 
+type crowdedRoute struct{ route }
+
+func (crowdedRoute) Crowded() bool { return true }
+
+func TestWatcherWaitsForACrowdedRoute(t *testing.T) {
+	a := New().Account(GlobalAccount)
+	a.SubscribeRemote("_INBOX.>", "", crowdedRoute{})
+	a.SubscribeRemote("_INBOX.w.*", "", crowdedRoute{})
+	if a.Room("_INBOX.w.1", 0) != 0 || a.Room("_INBOX.observed", 0) == 0 {
+		t.Error("only the watcher whose own client is behind the route must wait")
+	}
+}
+
 func TestWatcherOnAnotherServerIsPaused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := New().Account(GlobalAccount), New().Account(GlobalAccount)
@@ -408,8 +444,8 @@ func TestWatcherOnAnotherServerIsPaused(t *testing.T) {
 			}
 		}
 		time.Sleep(10 * time.Second)
-		if n := len(s.received("w")); n != 300 || far.broker.congestion.Load() != 0 {
-			t.Errorf("%d of 300 values arrived, and %d pauses remain", n, far.broker.congestion.Load())
+		if n := len(s.received("w")); n != 300 || far.Room("_INBOX.w", 0) == 0 {
+			t.Errorf("%d of 300 values arrived, or the watcher is still paused", n)
 		}
 	})
 }

@@ -22,14 +22,17 @@ const (
 	shareBytes = 16 << 10
 )
 
+// CrowdedRemote is a Remote that drops messages when too many wait for it.
+type CrowdedRemote interface {
+	// Crowded reports whether watchers must wait, so that none of their messages is dropped. It must not block.
+	Crowded() bool
+}
+
 // Room returns how many bytes a watcher may deliver to a subject or Address now. If that is 0, it must ask again later.
 // ahead is how many bytes it would like to keep waiting beyond those that the link needs. The limit of the connection
 // applies in any case. Subscriptions that span many inboxes belong to observers, and hold back no watcher.
 func (a *Account) Room(to string, ahead int) int {
 	room := math.MaxInt
-	if a.broker.congestion.Load() == 0 {
-		return room
-	}
 	subj, reach := SplitAddress(to)
 	remote := false
 	a.eachPlain(subj, func(s *Sub) {
@@ -40,8 +43,10 @@ func (a *Account) Room(to string, ahead int) int {
 			s = s.shadowOf
 		}
 		remote = remote || s.remote != nil
-		if s.client != nil && !s.broad() {
+		if s.client != nil {
 			room = min(room, s.client.room(s, ahead))
+		} else if route, ok := s.remote.(CrowdedRemote); ok && !s.broad() && route.Crowded() {
+			room = 0
 		}
 	})
 	if remote {
@@ -74,7 +79,7 @@ func (c *Client) room(s *Sub, ahead int) int {
 	defer c.out.mu.Unlock()
 	p := &c.out.pace
 	switch refill := min(max(2*p.meter.window, refillMin), windowMax); {
-	case p.held < max(refill, ahead) && !c.full(p.held):
+	case p.held < max(refill, ahead) && !c.full(p.held), s.broad():
 		return math.MaxInt
 	case s.lane == nil && !c.full(p.held/3*2): // Other watchers must not delay a quiet one.
 		return shareBytes
@@ -107,13 +112,13 @@ func (c *Client) lanesToPause(anyPaused bool) (crowded []*Sub, eased bool) {
 	p := &c.out.pace
 	switch {
 	case c.full(p.held):
-		for l := range p.lanes {
+		for _, l := range p.lanes {
 			if l.needsPause() {
 				l.paused, crowded = true, append(crowded, l.sub)
 			}
 		}
 	case anyPaused && !c.full(2*p.held):
-		for l := range p.lanes {
+		for _, l := range p.lanes {
 			l.paused = false
 		}
 		eased = true

@@ -69,6 +69,7 @@ type Sub struct {
 	// Guarded by the client's outbox.mu.
 	lane       *lane     // nil unless messages are waiting
 	laneClosed time.Time // when its last lane ran empty
+	laneDue    int64     // lane.due at that time
 }
 
 // Subject is the pattern subscribed to.

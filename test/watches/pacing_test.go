@@ -173,6 +173,21 @@ func TestWatchersArePaced(t *testing.T) {
 	}
 }
 
+// Together, the watchers ask for more than the queue between two servers holds.
+func TestPullWatchersOnAnotherServerLoseNothing(t *testing.T) {
+	servers, network := process.NewNetworkedCluster(t, 3, "")
+	s := servers[0]
+	js := must(jetstream.New(s.Connect(t), jetstream.WithDefaultTimeout(wait.Timeout)))
+	must(js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b", Placement: &jetstream.Placement{Tags: []string{"n1"}}}))
+	putValues(t, js, 100, 50_000, numbered)
+	network.Slow(200 * process.Mbit)
+	var watchers sync.WaitGroup
+	for range 24 {
+		watchers.Go(func() { expectRevisions(t, 100, pulled(t, js)) })
+	}
+	watchers.Wait()
+}
+
 // The burst is far larger than the change window, but it fits into the watcher's flow control window.
 func TestPacedWatcherSkipsNothingOfABurst(t *testing.T) {
 	t.Parallel()

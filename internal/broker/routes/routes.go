@@ -47,6 +47,7 @@ type servers interface {
 	Reachable(server uint64) bool
 	SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
 	SendFlow(server uint64, lane peer.Lane, flow peer.Flow, kind peer.Kind, build func([]byte) []byte) error
+	Crowded(server uint64, lane peer.Lane) bool
 }
 
 // interest describes a subscription that is announced to other servers. cluster is empty for a client's subscription.
@@ -402,6 +403,9 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 		a.DoubtDeliveries(subj)
 	}
 }
+
+// Crowded implements broker.CrowdedRemote.
+func (f *far) Crowded() bool { return f.r.cluster.Crowded(f.server, peer.LaneRequests) }
 
 // contentCapability is announced by servers that understand broker.Content and shared addresses.
 const contentCapability = "content"

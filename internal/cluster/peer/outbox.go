@@ -136,6 +136,17 @@ func (o *outbox) room() int {
 	return int(o.pacer.room())
 }
 
+// crowded implements Transport.Crowded.
+func (o *outbox) crowded() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	waiting := len(o.buf)
+	if o.pacer != nil {
+		waiting += o.pacer.waiting
+	}
+	return waiting > o.bound/4
+}
+
 // ping queues a periodic ping. Only the connection's goroutine calls it.
 func (o *outbox) ping() {
 	o.mu.Lock()

@@ -253,6 +253,12 @@ func (t *Transport) Room(server uint64, lane Lane) int {
 	return 0
 }
 
+// Crowded reports whether a lane's queue is a quarter full. A sender that can wait should then do so.
+func (t *Transport) Crowded(server uint64, lane Lane) bool {
+	o := t.outbox(server, lane)
+	return o != nil && o.crowded()
+}
+
 // Flush writes what is queued, without blocking.
 func (t *Transport) Flush(server uint64, lane Lane) {
 	if o := t.outbox(server, lane); o != nil {

@@ -119,6 +119,11 @@ func (p *Peers) SendFlow(server uint64, lane peer.Lane, flow peer.Flow, kind pee
 	return p.Transport.Send(server, lane, flow, kind, build)
 }
 
+// Crowded is peer.Transport.Crowded.
+func (p *Peers) Crowded(server uint64, lane peer.Lane) bool {
+	return p.Transport != nil && p.Transport.Crowded(server, lane)
+}
+
 // SendBytes sends a frame and ignores errors. Use it only for frames that are repeated if they are lost.
 func (p *Peers) SendBytes(server uint64, lane peer.Lane, kind peer.Kind, b []byte) {
 	_ = p.SendPeer(server, lane, kind, func(dst []byte) []byte { return append(dst, b...) })
