@@ -37,11 +37,31 @@ func BenchmarkRetainedPut(b *testing.B) {
 }
 
 func benchmarkRetainedPut(b *testing.B, kind string, keys int, window string) {
-	const (
-		perEntry        = 16
-		maintainEvery   = 1024     // entries
-		checkpointBytes = 16 << 20 // as in a server
-	)
+	w := newRetainedLoad(b, kind, keys, window)
+	b.ReportAllocs()
+	b.ResetTimer()
+	start := processCPU(b)
+	w.overwrite(b.N)
+	b.ReportMetric(float64(processCPU(b)-start)/float64(b.N), "cpu-ns/op")
+	b.StopTimer()
+	must(b, errors.Join(w.engine.Close(), w.store.Close()))
+}
+
+const loadPerEntry = 16
+
+// retainedLoad writes to one replica of a bucket, and maintains its engine as a server does.
+type retainedLoad struct {
+	*retainWorld
+	store    storage.Store
+	keys     int
+	source   *rand.ChaCha8
+	commands [loadPerEntry][]byte
+}
+
+func loadKey(i int) string { return "$KV.B.key." + strconv.Itoa(i) }
+
+// newRetainedLoad returns a bucket in which each key was written once.
+func newRetainedLoad(b *testing.B, kind string, keys int, window string) *retainedLoad {
 	paging := filelog.WithPaging(func() bool { return true })
 	store, err := map[string]func() (storage.Store, error){
 		"memory":  func() (storage.Store, error) { return memory.NewStore(), nil },
@@ -49,40 +69,44 @@ func benchmarkRetainedPut(b *testing.B, kind string, keys int, window string) {
 		"rocksdb": func() (storage.Store, error) { return lsm.OpenStore(vfs.Default, b.TempDir()) },
 	}[kind]()
 	must(b, err)
-	w := &retainWorld{t: b, twin: newWorld(b), stores: map[string]storage.Store{kind: store}, links: window != "format8",
+	w := &retainedLoad{store: store, keys: keys, source: rand.NewChaCha8([32]byte{})}
+	w.retainWorld = &retainWorld{t: b, twin: newWorld(b), stores: map[string]storage.Store{kind: store}, links: window != "format8",
 		config: retainConfig(1, strings.Replace(window, "format8", "24h", 1))}
 	w.open(kind)
 	w.configure()
-	source := rand.NewChaCha8([32]byte{})
-	random, value, commands := rand.New(source), make([]byte, 128), make([][]byte, perEntry)
-	write := func(n int, key func(i int) int) {
-		for done := 0; done < n; done += perEntry {
-			for i := range commands {
-				_, _ = source.Read(value) // It never fails.
-				commands[i] = AppendPublish(commands[i][:0], "$KV.B.key."+strconv.Itoa(key(done+i)), nil, value)
-			}
-			w.twin.index++
-			stamp := int64(w.twin.now) + int64(w.twin.index)*int64(time.Millisecond)
-			_, err := w.s.Apply(replica.Entry{Index: w.twin.index, Term: 1}, stamp, commands)
-			must(b, err)
-			if w.twin.index%maintainEvery != 0 {
-				continue
-			}
-			if w.engine.Dirty() >= checkpointBytes {
-				must(b, w.engine.Checkpoint())
-			}
-			_, err = w.engine.Compact()
-			must(b, err)
+	w.write(keys, func(i int) int { return i })
+	return w
+}
+
+func (w *retainedLoad) overwrite(n int) {
+	random := rand.New(w.source)
+	w.write(n, func(int) int { return random.IntN(w.keys) })
+}
+
+func (w *retainedLoad) write(n int, key func(i int) int) {
+	const (
+		maintainEvery   = 1024     // entries
+		checkpointBytes = 16 << 20 // as in a server
+	)
+	value := make([]byte, 128)
+	for done := 0; done < n; done += loadPerEntry {
+		for i := range w.commands {
+			_, _ = w.source.Read(value) // It never fails.
+			w.commands[i] = AppendPublish(w.commands[i][:0], loadKey(key(done+i)), nil, value)
 		}
+		w.twin.index++
+		stamp := int64(w.twin.now) + int64(w.twin.index)*int64(time.Millisecond)
+		_, err := w.s.Apply(replica.Entry{Index: w.twin.index, Term: 1}, stamp, w.commands[:])
+		must(w.t, err)
+		if w.twin.index%maintainEvery != 0 {
+			continue
+		}
+		if w.engine.Dirty() >= checkpointBytes {
+			must(w.t, w.engine.Checkpoint())
+		}
+		_, err = w.engine.Compact()
+		must(w.t, err)
 	}
-	write(keys, func(i int) int { return i })
-	b.ReportAllocs()
-	b.ResetTimer()
-	start := processCPU(b)
-	write(b.N, func(int) int { return random.IntN(keys) })
-	b.ReportMetric(float64(processCPU(b)-start)/float64(b.N), "cpu-ns/op")
-	b.StopTimer()
-	must(b, errors.Join(w.engine.Close(), store.Close()))
 }
 
 func processCPU(b *testing.B) time.Duration {

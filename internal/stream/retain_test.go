@@ -86,7 +86,7 @@ func must(t testing.TB, err error) {
 }
 
 func retainConfig(history int64, window string) api.StreamConfig {
-	return api.StreamConfig{Name: "KV_B", MaxMsgsPerSubject: history, MaxMsgSize: -1, AllowRollup: true, AllowMsgTTL: true,
+	return api.StreamConfig{Name: "KV_B", MaxMsgsPerSubject: history, MaxMsgSize: -1, AllowRollup: true, AllowMsgTTL: true, Replicas: 3,
 		AllowAtomicPublish: true, Metadata: map[string]string{api.MetadataRetain: window}}
 }
 
