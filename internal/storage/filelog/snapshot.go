@@ -163,7 +163,7 @@ func (e *Engine) become(fresh *Engine, swap func(publish func())) error {
 		e.index.remove()
 	}
 	e.manifest, e.index, e.saved = fresh.manifest, fresh.index, v.version
-	e.victim, e.upkeep = nil, pageUpkeep{}
+	e.victim, e.upkeep, e.round = nil, pageUpkeep{}, round{}
 	e.durable.Store(fresh.durable.Load())
 	e.dirty.Store(0)
 	return err
