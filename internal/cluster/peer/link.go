@@ -191,7 +191,8 @@ func (t *Transport) keep(ctx context.Context, tg *target, lane Lane) {
 		if errors.Is(err, errSelf) {
 			t.answered(tg, t.opts.Server)
 			wait = selfAgain
-			if selves++; selves >= selfMax {
+			selves++
+			if selves >= selfMax {
 				if _, err := netip.ParseAddrPort(tg.dialed()); err == nil {
 					return
 				}
