@@ -304,7 +304,8 @@ func TestCompactionDoesNotUndoDeferredErasure(t *testing.T) {
 	x.commit()
 	b := w.pager.active[valueBlock]
 	w.pager.active[valueBlock] = nil
-	w.must(w.vacate(&compaction{b: b, size: b.size, at: blockHeaderBytes, read: make([]byte, b.size)}))
+	_, err := w.vacate(&compaction{b: b, size: b.size, at: blockHeaderBytes, read: make([]byte, b.size)})
+	w.must(err)
 	w.expect(w.Freeze())
 	w.must(w.Checkpoint())
 	w.crash(storage.Options{})
