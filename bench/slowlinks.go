@@ -19,7 +19,7 @@ import (
 const (
 	linkRoundTrip  = 80 * time.Millisecond
 	linkValueBytes = 2000
-	linkTimeout    = 4 * time.Minute
+	linkTimeout    = 90 * time.Second
 
 	// The bucket has 30 MB under "config.>", of which 5 MB are under "config.part.>".
 	linkKeys, linkPartKeys = 15_000, 2500
@@ -63,7 +63,7 @@ func linksTable() table {
 		t.rows = append(t.rows, newRow(tr.title+", ms", fmt.Sprint("links/slow-", i), wait))
 	}
 	t.rows = append(t.rows,
-		newRow("Worst ratio of these to the time that their bytes need", "links/slow", slowdown),
+		newRow("Worst ratio of a finished load to the time that its bytes need", "links/slow", slowdown),
 		newRow("Slowest get meanwhile, ms", "links/slow", wait),
 		newRow("Reconnects meanwhile", "links/slow", reconnects),
 		newRow("Locks lost meanwhile, of 4", "links/slow", lostLocks),
@@ -87,7 +87,8 @@ func loadOverFastLink(t *trial) (metrics, error) {
 	return metrics{wait: waits.median()}, nil
 }
 
-// loadOverSlowLinks reports the worst figures of all slow transfers, and leaves those of each in t.transfers.
+// loadOverSlowLinks reports the worst figures of all slow transfers, and leaves those of each in t.transfers. A peer's
+// transfer that does not finish in time has no duration.
 func loadOverSlowLinks(t *trial) (metrics, error) {
 	if err := fillForLinks(t); err != nil {
 		return nil, err
@@ -106,7 +107,10 @@ func loadOverSlowLinks(t *trial) (metrics, error) {
 		worst[lostLocks] += m[lostLocks]
 	}
 	t.transfers = each
-	return worst, errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil && (t.cluster.system.isCleat() || !errors.Is(err, context.DeadlineExceeded)) {
+		return nil, err
+	}
+	return worst, nil
 }
 
 func fillForLinks(t *trial) error {
@@ -175,14 +179,14 @@ func (tr transfer) run(c *cluster, lockKey string) (m metrics, slowestGet time.D
 	took := time.Since(began)
 	loaded()
 	getter.Wait()
-	if err != nil {
-		return nil, 0, fmt.Errorf("%s: %w", tr.title, err)
-	}
-	m = metrics{wait: milliseconds(took), slowdown: float64(took) / float64(link.Needs(link.Received()-before)),
-		reconnects: float64(nc.Stats().Reconnects), lostLocks: 0}
+	m = metrics{reconnects: float64(nc.Stats().Reconnects), lostLocks: 0}
 	if lock.Context().Err() != nil {
 		m[lostLocks] = 1
 	}
+	if err != nil {
+		return m, slowestGet, fmt.Errorf("%s: %w", tr.title, errors.Join(err, ctx.Err()))
+	}
+	m[wait], m[slowdown] = milliseconds(took), float64(took)/float64(link.Needs(link.Received()-before))
 	return m, slowestGet, nil
 }
 
