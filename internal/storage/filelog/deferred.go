@@ -95,13 +95,19 @@ func (t *tx) deferSet(key string, value []byte) bool {
 	return c != nil
 }
 
-// deferDelete adds a DeleteAux to a journal that is in use, and reports whether it did.
+// deferDelete adds a DeleteAux to the journal if the record is in it already, or if the transaction has deferred other
+// changes. It reports whether it did.
+//
+// Until the checkpoint, retainsLittle counts the value of such a record if it is in a block. A pending one is dropped now.
 func (t *tx) deferDelete(key string) bool {
 	seq, ok := bulkNumber(key)
-	if !ok || t.journal.empty() || !t.defers() && t.journal.find(seq) == nil {
+	j := &t.journal
+	inUse := len(j.changes) > j.committed && t.defers()
+	if !ok || !inUse && j.find(seq) == nil {
 		return false
 	}
-	t.journal.add(change{kind: changeDelete, seq: seq}, nil)
+	j.add(change{kind: changeDelete, seq: seq}, nil)
+	t.deletePending(key)
 	return true
 }
 

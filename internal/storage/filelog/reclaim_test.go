@@ -2,6 +2,7 @@ package filelog_test
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"strings"
@@ -193,4 +194,63 @@ func TestSmallWindowTakesNoSpaceOnASmallDisk(t *testing.T) {
 		t.Errorf("%d bytes of blocks for a window of two values", taken)
 	}
 	noError(t, e.Close())
+}
+
+// Deferred copies must not make the engine keep, and then spill, the large values that pass through a small window.
+func TestSmallWindowTakesNoSpaceWhileCopiesAreDeferred(t *testing.T) {
+	const deletes, valueBytes, first = 40, 500 << 10, 1000
+	for name, c := range map[string]struct {
+		valuesBefore uint64 // the window then shrinks to two values
+		mixed        bool   // each commit also defers a copy
+	}{"one copy": {2, false}, "a copy in each commit": {2, true}, "after shrinking": {20, false}} {
+		t.Run(name, func(t *testing.T) {
+			fs := simfs.New(1, simfs.Journal)
+			fs.SetCapacity(300 << 20)
+			e := open(t, fs, filelog.WithPaging(func() bool { return true }))
+			retained := func(n uint64) string { return string(binary.BigEndian.AppendUint64([]byte(storage.AuxBulk), n)) }
+			commit := func(change func(storage.Tx)) {
+				tx := e.Begin()
+				change(tx)
+				noError(t, tx.Commit(storage.Applied{Index: tx.Applied().Index + 1}))
+			}
+			head, tail := uint64(first), uint64(first)
+			retain := func(tx storage.Tx) {
+				tx.SetAux(retained(tail), make([]byte, valueBytes))
+				tail++
+			}
+			trim := func(tx storage.Tx) {
+				for ; tail-head > 2; head++ {
+					tx.DeleteAux(retained(head))
+				}
+			}
+			overwrite := func(tx storage.Tx) {
+				seq := tx.State().LastSeq + 1
+				m := storage.Message{Seq: seq, Time: int64(seq), Subject: "k"}
+				encode := func(b []byte, _ storage.Message, _ storage.CopyNote) []byte { return b }
+				if _, size, err := tx.(storage.Displacer).Displace(m, storage.CopyNote{}, encode); size == 0 {
+					t.Fatalf("the copy was not deferred: %v", err)
+				}
+			}
+			commit(func(tx storage.Tx) { noError(t, tx.Append(storage.Message{Seq: 1, Time: 1, Subject: "k"})) })
+			for range c.valuesBefore {
+				commit(retain)
+			}
+			before := blockFiles(t, fs)
+			commit(overwrite)
+			commit(trim)
+			for range deletes {
+				commit(func(tx storage.Tx) {
+					if c.mixed {
+						overwrite(tx)
+					}
+					retain(tx)
+					trim(tx)
+				})
+			}
+			if taken := blockFiles(t, fs) - before; taken > 3*valueBytes {
+				t.Errorf("%d bytes of blocks for a window of two values", taken)
+			}
+			noError(t, e.Checkpoint(), e.(*filelog.Engine).Verify(), e.Close())
+		})
+	}
 }
