@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cleatkv/cleat/test/effort"
@@ -186,6 +188,21 @@ func TestDeferredCopiesOnFullDisk(t *testing.T) {
 	}
 	if failed == 0 {
 		t.Error("the disk was never full")
+	}
+}
+
+// sizeless is a file system that reports a size of 0, like ramfs.
+type sizeless struct{ vfs.FS }
+
+func (sizeless) GetDiskUsage(string) (vfs.DiskUsage, error) { return vfs.DiskUsage{}, nil }
+
+func TestDeferredCopiesReachThePagesOnADiskOfUnknownSize(t *testing.T) {
+	w := newWindowWorld(t, 3, nil)
+	w.dir.fs = sizeless{w.dir.fs}
+	w.coldJournal()
+	w.must(w.Checkpoint())
+	if pending := w.View().pending; pending != 0 {
+		t.Errorf("%d bytes of copies stay in memory", pending)
 	}
 }
 

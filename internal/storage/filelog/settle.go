@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/cleatkv/cleat/internal/storage/index"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // A checkpoint begins by carrying out the changes in the journal (see deferred.go), in rounds. A round sorts the changes
@@ -68,7 +69,7 @@ func (e *Engine) startRound(j *journal) round {
 	if !r.spills {
 		return r
 	}
-	if disk, err := e.dir.fs.GetDiskUsage(e.dir.root); err == nil {
+	if disk, ok := durable.Usage(e.dir.fs, e.dir.root); ok {
 		r.spills = disk.AvailBytes >= uint64(2*(j.bytes+pages))+min(disk.TotalBytes/4, spillMarginMax)
 	}
 	return r
