@@ -26,9 +26,11 @@ func (c *Consumer) beatBlocked(t *Turn) {
 	case !c.cfg.FlowControl:
 		c.beat(t)
 	case c.bound && c.heartbeat != 0 && c.heartbeat <= t.Now:
-		if c.AwaitsFlow() {
+		switch {
+		case c.receipt.doubt: // A reply would confirm deliveries that the client may have missed.
+		case c.AwaitsFlow():
 			c.sendFlowRequest(t)
-		} else {
+		default:
 			c.askFlow(t)
 		}
 		c.putOffHeartbeat(t.Now)
