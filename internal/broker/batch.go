@@ -19,8 +19,8 @@ type Batch struct {
 	// MayBlock is set if the publishing goroutine serves only one client, so that WorkQueue.Add may block it.
 	MayBlock bool
 
-	// Unpaced is set while a consumer with acknowledgements delivers. Its messages must not wait in a lane, because a client
-	// that drains its subscription expects them all before the next PONG.
+	// Unpaced is set while a consumer delivers that is not a bucket's ephemeral watcher. Its messages must not wait in a lane,
+	// because a client that drains its subscription expects them all before the next PONG, and Backlog does not count lanes.
 	Unpaced bool
 
 	clients []*Client

@@ -97,10 +97,10 @@ func (h *lanes) Pop() any {
 }
 
 // paces reports whether a message is a delivery of a bucket's watcher, or a chunk of a backup. Another server's message is
-// known only by its subjects.
-func (d *delivery) paces() bool {
+// known only by its subjects. A member of a queue group gets no lane, because Account.Room would not bound it.
+func (d *delivery) paces(s *Sub) bool {
 	if strings.HasPrefix(d.msg.Reply, AckPrefix) {
-		return strings.HasPrefix(d.msg.Subject, "$KV.") && !d.batch.Unpaced
+		return strings.HasPrefix(d.msg.Subject, "$KV.") && !d.batch.Unpaced && s.queue == ""
 	}
 	return strings.HasPrefix(d.msg.Reply, "$JS.SNAPSHOT.ACK.") && d.from == nil
 }
@@ -116,7 +116,7 @@ func isHeartbeat(m *Msg) bool {
 func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunk {
 	o, p := &c.out, &c.out.pace
 	o.mu.Lock()
-	paced := p.conn != nil && d.paces()
+	paced := p.conn != nil && d.paces(s)
 	if paced && p.held == 0 && p.meter.credit <= 0 {
 		o.mu.Unlock()
 		c.flush(nil) // The batch may have collected output that the socket would take.
@@ -149,7 +149,7 @@ func (c *Client) addedMessage(d *delivery, s *Sub, n int) {
 		if l.needsPause() && c.full(p.held) {
 			p.wakePump()
 		}
-	case p.conn != nil && d.paces():
+	case p.conn != nil && d.paces(s):
 		p.meter.spend(n)
 	default:
 		p.meter.queued += int64(n)

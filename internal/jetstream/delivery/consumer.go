@@ -28,6 +28,7 @@ type Consumer struct {
 	created      int64
 	pushWatcher  bool // unreplicated push consumer without acknowledgements
 	acknowledged bool // its ack policy is not none
+	durable      bool // it has a durable name
 	paced        bool // it is a bucket's watcher; see pace.go
 
 	replicated bool   // its progress is recorded in the stream's log; see journal
@@ -269,7 +270,7 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 // send publishes the output of a turn.
 func (c *Consumer) send(out *broker.Batch, t *consumer.Turn) {
 	var series broker.Series
-	out.Unpaced = c.acknowledged
+	out.Unpaced = !c.paced || c.durable
 	defer func() { out.Unpaced = false }()
 	for i := range t.Out {
 		switch o := &t.Out[i]; {

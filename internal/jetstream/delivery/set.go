@@ -287,6 +287,7 @@ func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Re
 		return false
 	}
 	c.acknowledged = cfg.AckPolicy != api.AckNone
+	c.durable = cfg.Durable != ""
 	c.paced = !c.acknowledged && strings.HasPrefix(s.group.Name(), "KV_")
 	c.held = true // Until it is added.
 	added := false
