@@ -202,6 +202,7 @@ func (c *Client) pump(wake <-chan struct{}) {
 			c.conn.Abort(true, nil)
 		}
 		crowded, eased := c.lanesToPause(len(paused) > 0)
+		starved := c.starved(paused)
 		done, idle := p.held == 0, p.meter.unsent == 0
 		if done {
 			p.lanes, p.wake = nil, nil
@@ -213,6 +214,10 @@ func (c *Client) pump(wake <-chan struct{}) {
 		}
 		if done {
 			return
+		}
+		for _, s := range starved {
+			paused[s].Close()
+			delete(paused, s)
 		}
 		if eased {
 			paused.lift()
@@ -238,6 +243,20 @@ func (c *Client) pump(wake <-chan struct{}) {
 		case <-wake:
 		}
 	}
+}
+
+// starved returns the paused subscriptions whose lanes have run empty. They continue on the same terms as a quiet local
+// watcher, because other watchers can keep the connection full forever. c.out.mu is held.
+func (c *Client) starved(paused pauses) (subs []*Sub) {
+	if len(paused) == 0 || c.full(c.out.pace.held/3*2) {
+		return nil
+	}
+	for s := range paused { // order: each is independent
+		if s.lane == nil {
+			subs = append(subs, s)
+		}
+	}
+	return subs
 }
 
 // serveLanes moves messages from the lanes to the queue while there is credit, and reports whether it has moved any. o.mu is

@@ -420,17 +420,23 @@ func TestWatcherWaitsForACrowdedRoute(t *testing.T) {
 	}
 }
 
+// routedAccounts returns an account on a client's server, and the same account on its watcher's server.
+func routedAccounts() (near, far *Account) {
+	near, far = New().Account(GlobalAccount), New().Account(GlobalAccount)
+	proxies := make(map[string]*Sub)
+	near.WatchLocal(func(subj, queue string, on bool) {
+		if on {
+			proxies[subj] = far.SubscribeRemote(subj, queue, route{near})
+		} else {
+			proxies[subj].Close()
+		}
+	})
+	return near, far
+}
+
 func TestWatcherOnAnotherServerIsPaused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		near, far := New().Account(GlobalAccount), New().Account(GlobalAccount)
-		proxies := make(map[string]*Sub)
-		near.WatchLocal(func(subj, queue string, on bool) {
-			if on {
-				proxies[subj] = far.SubscribeRemote(subj, queue, route{near})
-			} else {
-				proxies[subj].Close()
-			}
-		})
+		near, far := routedAccounts()
 		s := connectSlow(t, near, 10*mbit, "w", "quiet")
 		sent := 0
 		for i := 0; i < 100_000 && sent < 300; i++ {
@@ -446,6 +452,26 @@ func TestWatcherOnAnotherServerIsPaused(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		if n := len(s.received("w")); n != 300 || far.Room("_INBOX.w", 0) == 0 {
 			t.Errorf("%d of 300 values arrived, or the watcher is still paused", n)
+		}
+	})
+}
+
+func TestPausedWatcherGetsItsShareBesideALocalOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := routedAccounts()
+		s := connectSlow(t, near, 10*mbit, "local", "remote")
+		deliverValues(near, "local", 1, 100_000)
+		deliverValues(far, "remote", 3, 100_000)
+		for range 600 {
+			s.fill(near, "local", math.MaxInt)
+			if far.Room("_INBOX.remote", 0) > 0 {
+				deliverValues(far, "remote", 1, 100_000)
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		local, remote := len(s.received("local")), len(s.received("remote"))
+		if remote < local/4 || s.wasClosed() {
+			t.Errorf("%d local and %d remote values in a minute; closed: %v", local, remote, s.wasClosed())
 		}
 	})
 }
