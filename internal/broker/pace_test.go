@@ -456,6 +456,26 @@ func TestWatcherOnAnotherServerIsPaused(t *testing.T) {
 	})
 }
 
+func TestPauseEnds(t *testing.T) {
+	for name, end := range map[string]func(*slowSocket){
+		"half empty": func(*slowSocket) { time.Sleep(5 * time.Second) },
+		"closed":     func(s *slowSocket) { s.client.Kill() },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			near, far := routedAccounts()
+			s := connectSlow(t, near, 10*mbit, "w")
+			deliverValues(far, "w", 90, 100_000)
+			synctest.Wait()
+			paused := near.Interest(PausePrefix+"_INBOX.w", "")
+			end(s)
+			synctest.Wait()
+			if still := near.Interest(PausePrefix+"_INBOX.w", ""); !paused || still {
+				t.Errorf("%s: paused before: %v, afterwards: %v", name, paused, still)
+			}
+		})
+	}
+}
+
 func TestPausedWatcherGetsItsShareBesideALocalOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := routedAccounts()

@@ -39,15 +39,15 @@ func (s *fullSocket) settled() int {
 	return pending
 }
 
-// pushToFullSocket starts a push consumer without acknowledgements or flow control.
-func (g *group) pushToFullSocket(cfg api.ConsumerConfig) *fullSocket {
+// consumeOnFullSocket starts a consumer without acknowledgements or flow control. Its client has subscribed to D.c.
+func (g *group) consumeOnFullSocket(cfg api.ConsumerConfig) *fullSocket {
 	g.t.Helper()
 	s := new(fullSocket)
 	s.client = g.account.Broker().NewClient(1, s, testPendingMax)
 	s.client.Bind(g.account, broker.Identity{}, broker.Traits{Headers: true})
 	g.t.Cleanup(s.client.Kill)
-	cfg.Name, cfg.DeliverSubject, cfg.AckPolicy = "c", "D.c", api.AckNone
-	if err := s.client.Subscribe(cfg.DeliverSubject, cfg.DeliverGroup, "1"); err != nil {
+	cfg.Name, cfg.AckPolicy = "c", api.AckNone
+	if err := s.client.Subscribe("D.c", cfg.DeliverGroup, "1"); err != nil {
 		g.t.Fatal(err)
 	}
 	consumer.Normalize(&cfg, &g.config)
@@ -76,7 +76,7 @@ func TestConsumerWaitsForASlowClient(t *testing.T) {
 				g := bucket(t)
 				g.initial.Name = c.stream
 				g.putLarge("k", 3*testPendingMax)
-				s := g.pushToFullSocket(api.ConsumerConfig{DeliverGroup: c.queue})
+				s := g.consumeOnFullSocket(api.ConsumerConfig{DeliverSubject: "D.c", DeliverGroup: c.queue})
 				if pending := s.settled(); s.closed.Load() || pending > testPendingMax/2 {
 					t.Errorf("%d bytes wait; closed as a slow consumer: %v", pending, s.closed.Load())
 				}
@@ -85,11 +85,23 @@ func TestConsumerWaitsForASlowClient(t *testing.T) {
 	}
 }
 
+func TestPullWatcherWaitsForASlowClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := bucket(t)
+		g.putLarge("k", testPendingMax/2)
+		s := g.consumeOnFullSocket(api.ConsumerConfig{})
+		g.account.Publish(nil, "$JS.API.CONSUMER.MSG.NEXT.KV_b.c", "D.c", nil, []byte(`{"batch":500}`))
+		if pending := s.settled(); pending == 0 || pending > 1<<20 {
+			t.Errorf("%d bytes wait", pending)
+		}
+	})
+}
+
 func TestWatcherRunsAheadOnlyWithChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := bucket(t)
 		g.putLarge("initial", viewAhead*3/2)
-		s := g.pushToFullSocket(api.ConsumerConfig{})
+		s := g.consumeOnFullSocket(api.ConsumerConfig{DeliverSubject: "D.c"})
 		if pending := s.settled(); pending > 1<<20 {
 			t.Errorf("%d bytes of initial values wait", pending)
 		}
@@ -100,7 +112,7 @@ func TestWatcherRunsAheadOnlyWithChanges(t *testing.T) {
 	})
 	synctest.Test(t, func(t *testing.T) {
 		g := bucket(t)
-		s := g.pushToFullSocket(api.ConsumerConfig{})
+		s := g.consumeOnFullSocket(api.ConsumerConfig{DeliverSubject: "D.c"})
 		g.putLarge("change", viewAhead*3/2)
 		if pending := s.settled(); pending < viewAhead*3/2 {
 			t.Errorf("only %d bytes of changes wait", pending)
@@ -112,7 +124,7 @@ func TestWatcherRunsAheadOnlyWithChanges(t *testing.T) {
 func TestUnsubscribeKeepsTheDeliveriesOfADurableConsumer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := bucket(t)
-		s := g.pushToFullSocket(api.ConsumerConfig{Durable: "c"})
+		s := g.consumeOnFullSocket(api.ConsumerConfig{DeliverSubject: "D.c", Durable: "c"})
 		g.putLarge("k", 1<<20)
 		before := s.settled()
 		s.client.Unsubscribe("1", 0)
