@@ -23,6 +23,10 @@ type Batch struct {
 	// because a client that drains its subscription expects them all before the next PONG, and Backlog does not count lanes.
 	Unpaced bool
 
+	// Watcher is set while a bucket's ephemeral watcher delivers, on this server or another. Only its deliveries may be
+	// discarded when the client unsubscribes.
+	Watcher bool
+
 	clients []*Client
 	frames  []*frame
 	depth   int

@@ -242,7 +242,7 @@ func (c *Client) Unsubscribe(sid string, limit int64) {
 	}
 	s.Close()
 	if limit <= 0 {
-		c.dropHeld(s)
+		c.endLane(s)
 	}
 }
 

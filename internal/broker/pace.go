@@ -64,6 +64,7 @@ type lane struct {
 
 	remote bool // its watcher runs on another server
 	paused bool // that server has been asked to pause
+	kept   bool // it has had a delivery that may not be a watcher's, so the end of the subscription must not discard it
 }
 
 // lanes is a heap in the order of service. It implements weighted fair queuing, so a subscription's share of the link does
@@ -146,6 +147,7 @@ func (c *Client) addedMessage(d *delivery, s *Sub, n int) {
 	case l != nil:
 		l.sizes, l.bytes = append(l.sizes, int32(n)), l.bytes+n
 		p.held += n
+		l.kept = l.kept || !d.batch.Watcher && strings.HasPrefix(d.msg.Reply, AckPrefix)
 		if l.needsPause() && c.full(p.held) {
 			p.wakePump()
 		}
@@ -334,12 +336,21 @@ func (o *outbox) dropLane(l *lane) {
 	o.pace.wakePump()
 }
 
-// dropHeld discards the messages that wait for a subscription which the client has ended.
-func (c *Client) dropHeld(s *Sub) {
-	c.out.mu.Lock()
-	defer c.out.mu.Unlock()
+// endLane empties the lane of a subscription that the client has ended. A watcher's messages are discarded. Those of another
+// consumer are sent, because a client that drains expects them before the next PONG, and they may never be repeated.
+func (c *Client) endLane(s *Sub) {
+	o := &c.out
+	o.mu.Lock()
+	kept := s.lane != nil && s.lane.kept
+	for kept && s.lane != nil {
+		o.advance(s.lane)
+	}
 	if s.lane != nil {
-		c.out.dropLane(s.lane)
+		o.dropLane(s.lane)
 		c.countUnread(0)
+	}
+	o.mu.Unlock()
+	if kept {
+		c.flush(nil)
 	}
 }

@@ -127,7 +127,7 @@ func payload(text string, size int) []byte {
 
 // deliverValues sends n numbered values as a watcher does.
 func deliverValues(a *Account, sid string, n, size int) {
-	var out Batch
+	out := Batch{Watcher: true}
 	for i := range n {
 		a.Deliver(&out, "_INBOX."+sid, "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, payload(strconv.Itoa(i), size))
 	}
@@ -301,6 +301,24 @@ func TestAcknowledgedDeliveriesPrecedeAPong(t *testing.T) {
 			t.Errorf("%d of 100 messages precede the PONG", n)
 		}
 	})
+}
+
+func TestUnsubscribeDiscardsOnlyTheDeliveriesOfARemoteWatcher(t *testing.T) {
+	for _, watcher := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			a := New().Account(GlobalAccount)
+			s := connectSlow(t, a, mbit, "c")
+			out := Batch{Watcher: watcher}
+			for range 100 {
+				a.DeliverFrom(&out, Source{}, "_INBOX.c", "$KV.b.k", "$JS.ACK.KV_b.c.1", nil, make([]byte, 2000), true, nil)
+			}
+			out.Flush()
+			s.client.Unsubscribe("c", 0)
+			if n := len(s.received("c")); (n < 100) != watcher || s.pending() != 0 {
+				t.Errorf("watcher is %t: %d of 100 messages were sent, and %d bytes wait", watcher, n, s.pending())
+			}
+		})
+	}
 }
 
 func TestEndOfAPacedSubscription(t *testing.T) {

@@ -90,6 +90,7 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	c.Tell(contentCapability, true)
 	c.Tell(broker.KnowsAddresses, true)
 	c.Tell(leafCapability, true)
+	c.Tell(watcherCapability, true)
 	c.WatchPeers(r.peerChanged)
 	if c.MessagesOnly() {
 		startRelay(r)
@@ -372,7 +373,8 @@ func (f *far) forgetLocked() {
 //
 //	| flags 1 | queues uvarint | account, to, subject, reply, queues..., header, data |
 //
-// Bit 0 of flags is plain. The bits above it hold the broker.Content plus one, or 0 if that is not reported.
+// Bit 0 of flags is plain, and bit 7 is flagWatcher. The bits between hold the broker.Content plus one, or 0 if that is not
+// reported.
 func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, queues []string) {
 	to, reply := f.r.readable(f.server, to), f.r.readable(f.server, m.Reply)
 	var flags byte
@@ -381,6 +383,9 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	}
 	if plain {
 		flags |= 1
+	}
+	if m.Out != nil && m.Out.Watcher && f.r.cluster.Told(f.server, watcherCapability) != nil {
+		flags |= flagWatcher
 	}
 	kind, origin := peer.KindMessage, m.Origin()
 	if m.Trace != nil {
@@ -409,6 +414,12 @@ func (f *far) Crowded() bool { return f.r.cluster.Crowded(f.server, peer.LaneReq
 
 // contentCapability is announced by servers that understand broker.Content and shared addresses.
 const contentCapability = "content"
+
+// flagWatcher carries broker.Batch.Watcher, to servers that announce watcherCapability.
+const (
+	flagWatcher       = 1 << 7
+	watcherCapability = "watcher_flag"
+)
 
 // leafCapability is announced in the handshake by servers that support leaf connections. Servers without it are not
 // told about subscriptions from leaf nodes, because they would route messages back to the cluster that sent them.
@@ -473,7 +484,7 @@ func (r *Routes) deliverFrom(cluster string, tracer *msgtrace.Peer, payload []by
 	d := fields.Reader{B: payload}
 	flags, queues := d.Byte(), d.Uvarint()
 	plain, from := flags&1 != 0, broker.Source{Cluster: cluster, Content: broker.ContentUnknown}
-	if reported := flags >> 1; reported > 0 {
+	if reported := (flags &^ flagWatcher) >> 1; reported > 0 {
 		from.Content = min(broker.Content(reported-1), broker.ContentUnknown)
 	}
 	if queues > uint64(len(payload)) {
@@ -491,7 +502,7 @@ func (r *Routes) deliverFrom(cluster string, tracer *msgtrace.Peer, payload []by
 	if len(header) == 0 {
 		header = nil
 	}
-	var out broker.Batch
+	out := broker.Batch{Watcher: flags&flagWatcher != 0}
 	if a := r.broker.Account(s[0]); tracer != nil {
 		a.DeliverTraced(&out, *tracer, from, s[1], s[2], s[3], header, data, plain, s[4:])
 	} else {

@@ -270,8 +270,9 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 // send publishes the output of a turn.
 func (c *Consumer) send(out *broker.Batch, t *consumer.Turn) {
 	var series broker.Series
-	out.Unpaced = !c.paced || c.durable
-	defer func() { out.Unpaced = false }()
+	watcher := c.paced && !c.durable
+	out.Watcher, out.Unpaced = watcher, !watcher
+	defer func() { out.Watcher, out.Unpaced = false, false }()
 	for i := range t.Out {
 		switch o := &t.Out[i]; {
 		case o.Advisory != nil:
