@@ -121,6 +121,18 @@ func TestSmallMemoryBucketSurvivesPowerCutOfAll(t *testing.T) {
 	})
 }
 
+func TestSmallMemoryBucketSurvivesPowerCutOfAllAfterGrowingToTwo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newMemoryTrio(t, 1)
+		c.write(replayedEntries / 4)
+		c.wantVolatile(true)
+		c.scale(2)
+		c.wantVolatile(false)
+		c.cycle(2, 0, 1, 2)
+		c.wantLastPut()
+	})
+}
+
 func TestVolatileMemberIsReplacedAfterPowerCut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMemoryTrio(t, 3)

@@ -74,10 +74,8 @@ func (v *volatileLog) leaveDisk(u *wal.Update, out *turnOutput) bool {
 		return false
 	}
 	even, alone := v.voters()
-	first, last := r.log.bounds.Range()
-	replayable := u.Reset == nil && first <= GenesisIndex+1 && last < first+r.retention.logKept()
 	switch {
-	case even, replayable && !alone:
+	case even, u.Reset == nil && v.replayable() && !alone:
 		return false
 	case slices.ContainsFunc(out.writers, func(w writer) bool { return w.r == r }):
 		return false // u would overtake an update that the turn has yet to submit.
@@ -86,6 +84,12 @@ func (v *volatileLog) leaveDisk(u *wal.Update, out *turnOutput) bool {
 	}
 	v.place = unmarked
 	return true
+}
+
+// replayable reports whether the log begins at the genesis, and is too short to be compacted.
+func (v *volatileLog) replayable() bool {
+	first, last := v.r.log.bounds.Range()
+	return first <= GenesisIndex+1 && last < first+v.r.retention.logKept()
 }
 
 // voters is VolatileConfig.Voters. It also consults Raft's membership, because the owner's view may lag.
@@ -127,6 +131,9 @@ func (v *volatileLog) review() {
 	}
 	room := r.cfg.Volatile.DiskFits(log.VolatileBytes())
 	switch {
+	case room && even && v.replayable():
+		v.place = onDisk
+		log.MakeDurable(group, 0)
 	case room:
 		v.place = onDisk
 		log.MakeDurable(group, spent)
