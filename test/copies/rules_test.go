@@ -114,6 +114,11 @@ func (o *oracle) mirrored(name string, want, got key) error {
 	if got.deadline.expiry == "unknown" {
 		got.deadline = want.deadline
 	}
+	return o.promoted(name, want, got)
+}
+
+// promoted is the rule for a bucket that was a mirror. Its histories may start at other revisions than the origin's.
+func (o *oracle) promoted(name string, want, got key) error {
 	// leafnodes.md: a mirror "skips a value that is too large". It reports that only until the key gets one that fits.
 	if o.lowered && o.MaxValue > 0 && len(want.history) > 0 {
 		newest := want.newest()
@@ -122,11 +127,6 @@ func (o *oracle) mirrored(name string, want, got key) error {
 				!slices.ContainsFunc(got.history, func(kept *revision) bool { return kept.Seq == r.Seq })
 		})
 	}
-	return o.promoted(name, want, got)
-}
-
-// promoted is the rule for a bucket that was a mirror. Its histories may start at other revisions than the origin's.
-func (o *oracle) promoted(name string, want, got key) error {
 	// leafnodes.md: "If room is short, it also omits deleted keys that it never had."
 	if o.lowered && o.MaxBytes > 0 && want.value == "" && len(got.history) == 0 {
 		return nil
@@ -250,6 +250,10 @@ func (o *oracle) rolledBack(before *oracle, began time.Time, out string) rule {
 		}
 		// Only "the bucket's current" TTL counts. The oracle has settled, so it lacks values that an earlier one was about to end.
 		if want.value == "" && isShort(o.TTL) && !isShort(before.TTL) && !o.deleted[name] {
+			return nil
+		}
+		// A counter can return to an earlier value that has expired since. The key is left alone, but counts as equal, not skipped.
+		if strings.HasPrefix(name, "n.") && want.value == "" && got.value == was.value && o.mayHaveExpired(name) {
 			return nil
 		}
 		// "It restores values, not their headers", so a key that has its earlier value is not written.
