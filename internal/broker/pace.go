@@ -247,8 +247,8 @@ func (c *Client) pump(wake <-chan struct{}) {
 	}
 }
 
-// starved returns the paused subscriptions whose lanes have run empty. They continue on the same terms as a quiet local
-// watcher, because other watchers can keep the connection full forever. c.out.mu is held.
+// starved returns the paused subscriptions that may resume because their lanes are empty. They must not wait until the whole
+// connection has room, because other watchers can keep it full forever. The limit is that of Client.room. c.out.mu is held.
 func (c *Client) starved(paused pauses) (subs []*Sub) {
 	if len(paused) == 0 || c.full(c.out.pace.held/3*2) {
 		return nil

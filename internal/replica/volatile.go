@@ -86,7 +86,7 @@ func (v *volatileLog) leaveDisk(u *wal.Update, out *turnOutput) bool {
 	return true
 }
 
-// replayable reports whether the log begins at the genesis, and is too short to be compacted.
+// replayable reports whether a restart could rebuild the state from the log: it is complete, and too short to be compacted.
 func (v *volatileLog) replayable() bool {
 	first, last := v.r.log.bounds.Range()
 	return first <= GenesisIndex+1 && last < first+v.r.retention.logKept()

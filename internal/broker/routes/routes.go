@@ -373,8 +373,8 @@ func (f *far) forgetLocked() {
 //
 //	| flags 1 | queues uvarint | account, to, subject, reply, queues..., header, data |
 //
-// Bit 0 of flags is plain, and bit 7 is flagWatcher. The bits between hold the broker.Content plus one, or 0 if that is not
-// reported.
+// In flags, bit 0 is the argument plain, and bit 7 is flagWatcher. Bits 1 to 6 hold the broker.Content plus one, or 0 if that
+// is not reported.
 func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, queues []string) {
 	to, reply := f.r.readable(f.server, to), f.r.readable(f.server, m.Reply)
 	var flags byte

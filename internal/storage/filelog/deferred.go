@@ -98,7 +98,8 @@ func (t *tx) deferSet(key string, value []byte) bool {
 // deferDelete adds a DeleteAux to the journal if the record is in it already, or if the transaction has deferred other
 // changes. It reports whether it did.
 //
-// Until the checkpoint, retainsLittle counts the value of such a record if it is in a block. A pending one is dropped now.
+// A value that is still in memory is dropped immediately. Otherwise retainsLittle would count it until the checkpoint, and
+// a small window would spill to the disk. A value in a block does count until then.
 func (t *tx) deferDelete(key string) bool {
 	seq, ok := bulkNumber(key)
 	j := &t.journal
