@@ -127,7 +127,7 @@ export class Bucket {
   /** open makes sure that the bucket has transactions. Other servers may store the messages of a batch one by one. */
   async open(): Promise<Reading> {
     const { cleat_history: history, config } = this.#accepted((await this.#repeatable(`${this.api}STREAM.INFO.KV_${this.name}`)).json<Info>());
-    if (!history) throw new LockError("unsupported", `cannot update ${this.name}: the server must be cleat 0.6 or later`);
+    if (!history) throw new LockError("unsupported", `cannot update ${this.name}: the server must be cleat 0.11 or later`);
     if (config.mirror) throw new LockError("unsupported", `cannot update ${this.name}: it is a mirror; update its origin`);
     return { direct: config.allow_direct === true, stale: config.metadata?.["cleat.reads"] === "stale" };
   }

@@ -21,7 +21,6 @@ export interface Grant {
   sent: number;
 }
 
-const unknownField = 10025;
 const cannotKeepLock = 20082;
 
 const nanosPerMs = 1e6;
@@ -99,15 +98,14 @@ export class Contender {
   /** release retries until the lease has expired anyway, and reports whether the server has confirmed. */
   async release(): Promise<boolean> {
     // A hung server may still deliver an unanswered acquire. A final release makes the cluster ignore it.
-    let final = this.#unanswered > 0;
+    const final = this.#unanswered > 0;
     if (!final && !this.#joined) return true;
     const end = now() + Math.max(this.ttl, final ? 60_000 : 0);
     for (let timeout = firstTimeout; now() < end; timeout = Math.min(2 * timeout, 10_000)) {
       const request = final ? { id: this.#id, final } : { id: this.#id };
       const reply = await this.#ask(`CLEAT.LOCK.RELEASE.${this.bucket.name}.${this.key}`, request, timeout);
-      if (final && reply?.error?.err_code === unknownField) final = false; // The server runs cleat 0.6.
-      else if (reply && !temporary(reply)) return !reply.error;
-      else await pause();
+      if (reply && !temporary(reply)) return !reply.error;
+      await pause();
     }
     return false;
   }
@@ -134,7 +132,7 @@ export class Contender {
     if (noResponders) this.#unserved++; // Once proves nothing, because the server may have just started.
     if (info.cleat_history && this.#unserved < 2) return;
     this.#unanswered = 0; // There is nothing to release.
-    throw this.#failure("unsupported", "the server must be cleat 0.6 or later");
+    throw this.#failure("unsupported", "the server must be cleat 0.11 or later");
   }
 
   /** checkReply throws if repeating an acquire will not help. */

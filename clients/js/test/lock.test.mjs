@@ -91,12 +91,6 @@ describe("locks", { concurrency: true, timeout: 60_000 }, () => {
     await assertFree("late");
   });
 
-  it("release on a server that does not know final", async () => {
-    const old = faulty((send, subject, body) => subject.includes("ACQUIRE") ? send().then(lose) : send(body.replace("final", "unknown")));
-    await assert.rejects(lock(old, "js", "old", { ...long, timeout: 500 }), { code: "timeout" });
-    await assertFree("old");
-  });
-
   it("explain what cannot work", async () => {
     await assert.rejects(lock(nc, "js", "a b"), { code: "invalid" });
     await assert.rejects(lock(nc, "js", "k", { ttl: 30 }), { code: "invalid" });

@@ -129,15 +129,6 @@ class LockTest(ServerTest):
         await delayed["$JS.API.CLEAT.LOCK.ACQUIRE.py.late"]()
         await self.assert_free("late")
 
-    async def test_server_that_does_not_know_final(self):
-        async def old(send, subject, body):
-            reply = await send(body.replace(b"final", b"unknown"))
-            return await asyncio.Future() if "ACQUIRE" in subject else reply
-
-        with self.assertRaises(LockTimeout):
-            await hold(lock(Faulty(self.nc, old), "py", "old", ttl=LONG, timeout=0.5))
-        await self.assert_free("old")
-
     async def test_errors(self):
         for key, ttl in ("a b", 10), ("k\n", 10), ("k", 1.5):
             with self.assertRaises(ValueError):

@@ -149,7 +149,7 @@ class Bucket:
         """Make sure that the bucket has transactions. Other servers may store the messages of a batch one by one."""
         info = self._accepted(json.loads((await self._repeatable(f"{self.api}STREAM.INFO.KV_{self.name}")).data))
         if "cleat_history" not in info:
-            raise LockUnsupported(f"cannot update {self.name}: the server must be cleat 0.6 or later")
+            raise LockUnsupported(f"cannot update {self.name}: the server must be cleat 0.11 or later")
         config = info["config"]
         if config.get("mirror"):
             raise LockUnsupported(f"cannot update {self.name}: it is a mirror; update its origin")

@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 from ._bucket import NO_BUCKET, RETRY_PAUSE, Bucket, Reply, error_code, temporary
 from ._errors import KeyOccupied, LockBusy, LockError, LockTimeout, LockUnsupported
 
-UNKNOWN_FIELD = 10025
 CANNOT_KEEP_LOCK = 20082
 
 NANOSECONDS = 10**9
@@ -108,13 +107,10 @@ class Contender:
             while monotonic() < end:
                 request = {"id": self._id, "final": True} if final else {"id": self._id}
                 reply = await self._ask(f"CLEAT.LOCK.RELEASE.{self.bucket.name}.{self.key}", request, timeout)
-                if final and error_code(reply) == UNKNOWN_FIELD:  # The server runs cleat 0.6.
-                    final = False
-                elif reply and not temporary(reply):
+                if reply and not temporary(reply):
                     return
-                else:
-                    timeout = min(2 * timeout, 10)
-                    await asyncio.sleep(RETRY_PAUSE)
+                timeout = min(2 * timeout, 10)
+                await asyncio.sleep(RETRY_PAUSE)
 
     async def _ask(self, subject: str, request: object, timeout: float) -> Reply:
         """Return an empty reply if there was none, and raise LockError if there never will be one."""
@@ -143,7 +139,7 @@ class Contender:
             self._unserved += 1
         if "cleat_history" not in info or self._unserved > 1:
             self._unanswered = 0  # There is nothing to release.
-            raise self._failure(LockUnsupported, "the server must be cleat 0.6 or later")
+            raise self._failure(LockUnsupported, "the server must be cleat 0.11 or later")
 
     def _check_reply(self, reply: Reply) -> None:
         """Raise LockError if repeating an acquire will not help."""
