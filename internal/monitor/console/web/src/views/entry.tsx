@@ -131,14 +131,15 @@ function ttlHeader(b: Bucket, ttl: string): string {
   if (ttl === "never") return ttl;
   const lives = parseDuration(ttl);
   if (lives === null) throw new Error(`Invalid TTL "${ttl}". Use a form such as 90s, 15m, 24h or 7d.`);
-  if (lives && lives < shortest(b)) throw new Error(`The TTL must be at least ${span(shortest(b))}. To allow a shorter one, lower the marker TTL.`);
+  if (lives && lives < shortest(b)) throw new Error(`The TTL must be at least ${span(shortest(b))}.${shortest(b) > 1e9 ? " To allow a shorter one, lower the marker TTL." : ""}`);
   return lives ? `${Math.ceil(lives / 1e9)}s` : "";
 }
 
-/** shortest is the shortest TTL, in nanoseconds. A bucket with history would extend a shorter one to its marker TTL. */
+/** shortest is the shortest TTL, in nanoseconds. Until an upgrade is finalized, a bucket with history extends a shorter one to its marker TTL. */
 function shortest(b: Bucket): number {
   const { history, markerTTL } = settingsOf(b);
-  return (history !== 1 && markerTTL) || 1e9;
+  const honored = history === 1 || (b.info as { cleat_short_ttls?: boolean }).cleat_short_ttls;
+  return (!honored && markerTTL) || 1e9;
 }
 
 const kinds: Kind[] = ["text", "json", "yaml"];
