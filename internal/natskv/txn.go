@@ -40,6 +40,8 @@ type Op struct {
 
 	NativeCheck bool // fail with ErrNoNativeChecks where the check would need a write to carry it
 	Splittable  bool // a value that fits the size limits only without the batch headers is sent in parts
+
+	kept []string // the names in Header that come from the stored value; see KeepLifetime
 }
 
 // Origin returns the bucket that takes b's transactions: b itself, or the start of its chain of mirrors.
