@@ -34,6 +34,7 @@ type Options struct {
 	Extra     string   // appended to each server's configuration
 	Networked bool     // route the traffic between servers through Cluster.Network
 	Command   []string // the initial Server.Command
+	Stopped   bool     // only configure the servers; the caller launches them
 
 	// Write replaces the profile. It returns the configuration of server i, which listens at its own addresses, and for
 	// its peers at routes[i].
@@ -65,7 +66,7 @@ func Start(t testing.TB, options Options) *Cluster {
 	c, err := StartIn(t.TempDir(), options)
 	t.Cleanup(func() {
 		for _, s := range c.Servers {
-			if t.Failed() {
+			if t.Failed() && s.Program != nil {
 				t.Logf("%s: %s\nits log, last lines:\n%s", s.Name, s.state(), s.LogTail(30))
 			}
 		}
@@ -211,6 +212,9 @@ func (c *Cluster) launch() error {
 				return err
 			}
 		}
+		if c.options.Stopped {
+			continue
+		}
 		if err := s.Launch(); err != nil {
 			return err
 		}
@@ -219,6 +223,9 @@ func (c *Cluster) launch() error {
 }
 
 func (c *Cluster) awaitReady() error {
+	if c.options.Stopped {
+		return nil
+	}
 	for _, s := range c.Servers {
 		err := s.Poll(startTimeout, s.ask)
 		if err == nil && c.options.Write == nil {

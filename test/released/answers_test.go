@@ -23,6 +23,10 @@ const (
 	written  = "answers/written.jsonl"  // writes whose verdicts depend on the stored state
 	reopened = "answers/reopened.jsonl" // reads after those writes and another crash
 	restored = "answers/restored.jsonl" // restores into an empty server, and what the origin answered
+
+	// Only clusters have these.
+	acknowledged = "answers/acknowledged.jsonl" // reads of the writes that were acknowledged just before the crash
+	complete     = "answers/complete.jsonl"     // what needs all three servers, after written
 )
 
 // exchange is a request or a command of the tool, and its answer. The archives hold this encoding.

@@ -6,10 +6,11 @@ import (
 	"slices"
 )
 
-// streams lists the streams of account A, except those whose contents expire.
+// streams lists the streams of account A, except those whose contents expire, or that a cluster records separately.
 func (m *maker) streams() (names []string) {
 	for _, name := range field(m.do(api("STREAM.NAMES", "")), "streams").([]any) {
-		if name != "KV_cleat-backup" && name != "KV_compacted" {
+		if !slices.Contains([]any{"KV_cleat-backup", "KV_compacted", "KV_load-file", "KV_load-rocksdb"}, name) &&
+			(!m.clustered || !needsAll(name)) {
 			names = append(names, name.(string))
 		}
 	}
@@ -118,8 +119,6 @@ func (m *maker) writeAgain() {
 	m.record(publish("orders.new", "a duplicate", "Nats-Msg-Id: order-1"))
 	m.record(publish("orders.new", "after opening"))
 	m.record(api("CONSUMER.MSG.NEXT.ORDERS.worker", "1"))
-	m.record(api("STREAM.CREATE.NEW", `{"name": "NEW", "subjects": ["new"]}`), "created", "config", "cleat_history")
-	m.record(publish("new", "in a new stream"))
 	if m.encrypted {
 		return
 	}
@@ -142,6 +141,12 @@ func (m *maker) writeAgain() {
 		last.Eventually = true
 		m.record(last, "time", "hdrs")
 	}
+}
+
+// writeNewStream records the creation of a stream, which must not reuse the group of a stored one.
+func (m *maker) writeNewStream() {
+	m.record(m.addStream("NEW", `"subjects": ["new"]`), "created", "config", "cleat_history")
+	m.record(publish("new", "in a new stream"))
 }
 
 // readAgain records the contents after writeAgain. Times and headers are left out, because the build under test adds its own.

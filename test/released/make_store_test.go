@@ -34,11 +34,11 @@ func (m *maker) store() {
 	if m.since("0.3") {
 		m.storeRetention()
 	}
-	if m.since("0.4") {
+	if m.since("0.4") && !m.clustered { // Three copies would be large, and a replica's engine is a standalone server's.
 		m.storePages()
 	}
 	if m.since("0.5") {
-		m.do(tool("kv add compacted --history 2 --compact-after", decade.String()))
+		m.do(m.addBucket("compacted --history 2 --compact-after", decade.String()))
 		m.do(publish("$KV.compacted.key", "value"))
 		m.do(tool("kv del -f compacted key"))
 	}
@@ -57,9 +57,25 @@ func (m *maker) store() {
 	m.storeCopies()
 }
 
+// addBucket returns a "kv add" command. In a cluster, the bucket has three replicas.
+func (m *maker) addBucket(line string, args ...string) exchange {
+	if m.clustered {
+		line = "--replicas 3 " + line
+	}
+	return tool("kv add "+line, args...)
+}
+
+// addStream is addBucket for a stream with the given JSON fields.
+func (m *maker) addStream(name, fields string, args ...any) exchange {
+	if m.clustered {
+		fields += `, "num_replicas": 3`
+	}
+	return api("STREAM.CREATE."+name, `{"name": %q, %s}`, name, fmt.Sprintf(fields, args...))
+}
+
 func (m *maker) storeBuckets() {
-	m.do(tool("kv add file --history 5 --compress --description", "five deep"))
-	m.do(tool("kv add rocksdb --storage rocksdb --history 3"))
+	m.do(m.addBucket("file --history 5 --compress --description", "five deep"))
+	m.do(m.addBucket("rocksdb --storage rocksdb --history 3"))
 	puts := 24
 	if m.encrypted {
 		puts = 4
@@ -75,7 +91,7 @@ func (m *maker) storeBuckets() {
 
 // storeStreams leaves a consumer with one acknowledged, one unacknowledged and one undelivered message.
 func (m *maker) storeStreams() {
-	m.do(api("STREAM.CREATE.ORDERS", `{"name": "ORDERS", "subjects": ["orders.>"], "duplicate_window": %d}`, century))
+	m.do(m.addStream("ORDERS", `"subjects": ["orders.>"], "duplicate_window": %d`, century))
 	for i := range 3 {
 		m.do(publish("orders.new", fmt.Sprint("order ", i), fmt.Sprint("Nats-Msg-Id: order-", i)))
 	}
@@ -94,19 +110,19 @@ func (m *maker) storeKinds() {
 		m.do(publish("$KV."+bucket+".large", strings.Repeat("x", 100_000)))
 		m.do(publish("$KV."+bucket+".empty", ""))
 	}
-	m.do(tool("kv add memory --storage memory"))
-	m.do(tool("kv add timed --ttl", century.String(), "--marker-ttl", "1h"))
+	m.do(m.addBucket("memory --storage memory"))
+	m.do(m.addBucket("timed --ttl", century.String(), "--marker-ttl", "1h"))
 	m.do(publish("$KV.timed.plain", "with the bucket's TTL"))
 	m.do(publish("$KV.timed.own", "with its own TTL", "Nats-TTL: "+(century-year).String()))
 	m.do(publish("$KV.timed.kept", "without a TTL", "Nats-TTL: never"))
-	m.do(tool("kv add file --user b --password b"))
+	m.do(m.addBucket("file --user b --password b"))
 	m.do(publish("$KV.file.app.0", "in account B").as("b"))
-	m.do(api("STREAM.CREATE.WORK", `{"name": "WORK", "subjects": ["work"], "retention": "workqueue"}`))
+	m.do(m.addStream("WORK", `"subjects": ["work"], "retention": "workqueue"`))
 	m.do(publish("work", "to do"))
 	if m.since("0.2") {
-		m.do(api("STREAM.CREATE.COUNT", `{"name": "COUNT", "subjects": ["count"], "allow_msg_counter": true}`))
+		m.do(m.addStream("COUNT", `"subjects": ["count"], "allow_msg_counter": true`))
 		m.do(publish("count", "", "Nats-Incr: +5"))
-		m.do(api("STREAM.CREATE.LATER", `{"name": "LATER", "subjects": ["later.>"], "allow_msg_schedules": true}`))
+		m.do(m.addStream("LATER", `"subjects": ["later.>"], "allow_msg_schedules": true`))
 		m.do(publish("later.plan", "due", "Nats-Schedule: @at 2200-01-01T00:00:00Z", "Nats-Schedule-Target: later.out"))
 		m.writeFile("input/txn", "put app.0 by a transaction\ndel app.1\n")
 		m.do(tool("kv txn file input/txn"))
@@ -116,7 +132,7 @@ func (m *maker) storeKinds() {
 func (m *maker) storeRetention() {
 	for _, engine := range engines {
 		bucket := "past-" + engine
-		m.do(tool("kv add --audit --keep-ttl --lease-reads", bucket, "--storage", engine,
+		m.do(m.addBucket("--audit --keep-ttl --lease-reads", bucket, "--storage", engine,
 			"--retain", decade.String(), "--marker-ttl", year.String()))
 		for i := range 8 {
 			m.do(publish(fmt.Sprintf("$KV.%s.key.%d", bucket, i%4), fmt.Sprint("version ", i)))
@@ -134,7 +150,7 @@ func (m *maker) storeRetention() {
 
 // storePages retains enough bytes for the file engine to page them out, and for the log to complete a segment.
 func (m *maker) storePages() {
-	m.do(tool("kv add paged --retain", decade.String()))
+	m.do(m.addBucket("paged --retain", decade.String()))
 	puts := 110
 	if !m.since("0.5") {
 		puts = 350 // 0.4 kept more in memory.
@@ -157,20 +173,20 @@ func (m *maker) storePages() {
 }
 
 func (m *maker) storeLocks() {
-	m.do(tool("kv add locks"))
+	m.do(m.addBucket("locks"))
 	for _, id := range []string{"holder", "waiter"} {
 		m.do(api("CLEAT.LOCK.ACQUIRE.locks.job", `{"id": %q, "value": %[1]q, "ttl": %d}`, id, year))
 	}
 }
 
 func (m *maker) storeCopies() {
-	m.do(tool("kv add mirror --mirror file"))
-	m.do(api("STREAM.CREATE.SOURCED", `{"name": "SOURCED", "sources": [{"name": "ORDERS"}]}`))
+	m.do(m.addBucket("mirror --mirror file"))
+	m.do(m.addStream("SOURCED", `"sources": [{"name": "ORDERS"}]`))
 	m.awaitCopies()
 	if m.since("0.10") {
-		m.do(tool("kv add timed-mirror --mirror timed"))
-		m.do(tool("kv add timed-promoted --mirror timed"))
-		m.do(tool("kv add timed-source --source timed --max-bucket-size 2000"))
+		m.do(m.addBucket("timed-mirror --mirror timed"))
+		m.do(m.addBucket("timed-promoted --mirror timed"))
+		m.do(m.addBucket("timed-source --source timed --max-bucket-size 2000"))
 		for _, kind := range []string{"mirror", "promoted", "source"} {
 			m.awaitCopy("KV_timed-"+kind, "KV_timed")
 		}

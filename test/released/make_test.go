@@ -31,11 +31,19 @@ func makeArchive(t *testing.T, s sample) {
 	build.Dir = root
 	_, err = process.Output(build)
 	must(t, err)
+	if s.clustered {
+		m.makeCluster()
+	} else {
+		m.makeStandalone()
+	}
+	pack(t, m.dir, s.archive())
+}
 
+func (m *maker) makeStandalone() {
 	// A clean stop writes the engines' files. What is stored after it also has to be replayed from the log.
-	m.start(t.TempDir(), s.encrypted)
+	m.start(m.TempDir(), m.encrypted)
 	m.store()
-	must(t, m.server.Stop())
+	must(m.T, m.server.Stop())
 	m.resume()
 	m.backUp()
 	m.save(restored)
@@ -43,16 +51,21 @@ func makeArchive(t *testing.T, s sample) {
 	m.readAll()
 	m.save(opened)
 	m.server.Kill()
-	must(t, os.RemoveAll(filepath.Join(m.server.Data(), "reserve"))) // 64 MiB of filler, which a server recreates.
-	must(t, os.CopyFS(filepath.Join(m.dir, "data"), os.DirFS(m.server.Data())))
+	m.copyData(m.server, "data")
 
 	m.resume()
 	m.writeAgain()
+	m.writeNewStream()
 	m.save(written)
 	m.readAgain()
 	m.save(reopened)
 	m.server.Kill()
-	pack(t, m.dir, s.archive())
+}
+
+// copyData adds the data directory of a killed server to the archive.
+func (m *maker) copyData(s *process.Server, name string) {
+	must(m.T, os.RemoveAll(filepath.Join(s.Data(), "reserve"))) // 64 MiB of filler, which a server recreates.
+	must(m.T, os.CopyFS(filepath.Join(m.dir, name), os.DirFS(s.Data())))
 }
 
 // since reports whether the release is the given one or later.

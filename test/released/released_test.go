@@ -16,26 +16,39 @@ var makeVersion = flag.String("make", "", "build the release with this `version`
 type sample struct {
 	suites.Release
 	encrypted bool
+	clustered bool
 }
 
 func samples() (all []sample) {
 	for _, r := range suites.Releases() {
-		all = append(all, sample{r, false})
+		all = append(all, sample{Release: r})
 		if r.Version != "0.1" { // It had no encryption.
-			all = append(all, sample{r, true})
+			all = append(all, sample{Release: r, encrypted: true})
 		}
 	}
 	return all
 }
 
 func (s sample) name() string {
-	if s.encrypted {
+	switch {
+	case s.encrypted:
 		return s.Version + "-encrypted"
+	case s.clustered:
+		return s.Version + "-cluster"
 	}
 	return s.Version
 }
 
 func (s sample) archive() string { return "testdata/" + s.name() + ".tar.zst" }
+
+// unpack extracts the sample's archive into a temporary directory.
+func (s sample) unpack(t *testing.T) (dir string) {
+	archive, err := os.ReadFile(s.archive())
+	if err != nil {
+		t.Fatalf("%v; create it with: go test ./test/released -make %s", err, s.Version)
+	}
+	return unpack(t, archive)
+}
 
 func TestReleasedData(t *testing.T) {
 	selected := slices.DeleteFunc(samples(), func(s sample) bool { return *makeVersion != "" && s.Version != *makeVersion })
@@ -50,11 +63,7 @@ func TestReleasedData(t *testing.T) {
 				makeArchive(t, sample)
 			}
 			t.Parallel()
-			archive, err := os.ReadFile(sample.archive())
-			if err != nil {
-				t.Fatalf("%v; create it with: go test ./test/released -make %s", err, sample.Version)
-			}
-			s := &site{T: t, binary: command[0], dir: unpack(t, archive)}
+			s := &site{T: t, binary: command[0], dir: sample.unpack(t)}
 			s.start(s.dir, sample.encrypted)
 			s.replay(opened)
 			s.replay(written)
@@ -78,7 +87,7 @@ func TestArchivesAreSmall(t *testing.T) {
 		must(t, err)
 		total += info.Size()
 	}
-	if total >= 3e6 {
-		t.Errorf("testdata has %d bytes, want less than 3 MB", total)
+	if total >= 4e6 {
+		t.Errorf("testdata has %d bytes, want less than 4 MB", total)
 	}
 }
