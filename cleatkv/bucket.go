@@ -63,6 +63,7 @@ type Bucket struct {
 	core     *natskv.Bucket
 	api      natskv.API
 	counters *natskv.Counters
+	touches  *natskv.Touches
 
 	singleGets *atomic.Bool // the user was denied a read of several keys, and each denial is logged
 }
@@ -79,7 +80,7 @@ func Open(ctx context.Context, js jetstream.JetStream, bucket string, options ..
 		return nil, failed("open bucket "+bucket, err)
 	}
 	dial.Attach(js.Conn())
-	b.counters = natskv.NewCounters(b.core)
+	b.counters, b.touches = natskv.NewCounters(b.core), natskv.NewTouches(b.core)
 	return b, nil
 }
 

@@ -19,8 +19,8 @@ var (
 	ErrUnsupported = errors.New("cleatkv: unsupported")
 	// ErrUnavailable means that the bucket could not be reached in time. It is safe to repeat the call.
 	ErrUnavailable = errors.New("cleatkv: unavailable")
-	// ErrUnknownOutcome means that a transaction or an increment was sent but not answered. It may have been applied, or
-	// may still be. After any other error of [Bucket.Update] or [Bucket.Increment], nothing was written.
+	// ErrUnknownOutcome means that a transaction, an increment or a touch was sent but not answered. It may have been
+	// applied, or may still be. After any other error of [Bucket.Update] or [Bucket.Increment], nothing was written.
 	ErrUnknownOutcome = errors.New("cleatkv: unknown outcome")
 	// ErrLost means that a lock or a lease is no longer held.
 	ErrLost = errors.New("cleatkv: no longer held")

@@ -31,6 +31,12 @@ type IncrementOption interface {
 	forIncrement()
 }
 
+// TouchOption is an option of [Bucket.Touch]: [TTL].
+type TouchOption interface {
+	option
+	forTouch()
+}
+
 // UpdateOption is an option of [Bucket.Update]: [Lock.Fence] or [Message].
 type UpdateOption interface {
 	option
@@ -46,6 +52,7 @@ func (t TTL) apply(s *settings) { s.ttl, s.hasTTL = time.Duration(t), true }
 func (TTL) forHold()            {}
 func (TTL) forPut()             {}
 func (TTL) forIncrement()       {}
+func (TTL) forTouch()           {}
 
 // SwitchServers lets the bucket reconnect the connection when its server answers pings but cannot reach the cluster.
 // Without it, the server closes the connection after about five seconds, which a lock with the default TTL may not

@@ -68,6 +68,7 @@ func TestSecurityAdmissionIsComplete(t *testing.T) {
 	claimed := map[string]bool{
 		"KindTrial":                true, // It stores nothing.
 		"KindAuditedPurge":         true, // It replaces a value with a small marker; see TestSecurityAuditedPurgeOverQuota.
+		"KindTouch":                true, // It stores only a value that is there, through the admission of increments; see TestTouchIsCharged.
 		"internal/cli/dev":         true, // It runs in "cleat dev", not in a server, and only relays the traffic between servers.
 		"internal/cluster/peer":    true, // Other servers, which are trusted.
 		"internal/sys/descriptors": true, // It wraps the listeners of others.

@@ -302,6 +302,9 @@ var grantsRequests = map[string]func(x *grantsTrial) (permitted bool, err error)
 	"delete by filter": func(x *grantsTrial) (bool, error) {
 		return x.user.mayAll("write", x.bucket, x.filter), x.restore(x.filter, x.ask("CLEAT.DELETE."+x.stream()+"."+x.subject(x.filter), ""))
 	},
+	"touch": func(x *grantsTrial) (bool, error) {
+		return x.user.may("read", x.bucket, x.key) && x.user.may("write", x.bucket, x.key), x.ask("CLEAT.TOUCH."+x.bucket+"."+x.key, "")
+	},
 	"compact a key": func(x *grantsTrial) (bool, error) {
 		permitted := x.user.may("write", x.bucket, x.key)
 		if !permitted && x.user.may("admin", x.bucket, x.key) {

@@ -186,6 +186,42 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         "504": {$ref: "#/components/responses/Unknown"}
         "507": {$ref: "#/components/responses/Full"}
+  /v1/touch/{bucket}/{key}:
+    parameters:
+      - $ref: "#/components/parameters/bucket"
+      - {name: key, in: path, required: true, description: Slashes may be literal or percent-encoded., schema: {type: string}}
+      - $ref: "#/components/parameters/inbox"
+    post:
+      operationId: touchKey
+      summary: Restart a key's TTL, and get its value
+      description: A key without a TTL is only read. The request has no body. The user must be allowed to read and write the key.
+      parameters:
+        - name: ttl
+          in: query
+          description: The key's new TTL in whole seconds, as a number or a duration. Without it, the key's own TTL restarts.
+          schema: {type: string, example: 30m}
+        - $ref: "#/components/parameters/message"
+      responses:
+        "200":
+          description: The value.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+            Cleat-Expiry: {$ref: "#/components/headers/Expiry"}
+            Cleat-Remaining: {$ref: "#/components/headers/Remaining"}
+          content:
+            application/octet-stream: {schema: {type: string, format: binary}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "409":
+          description: The key belongs to a lock. Nothing changed.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Error"}}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+        "507": {$ref: "#/components/responses/Full"}
   /v1/txn/{bucket}:
     parameters:
       - $ref: "#/components/parameters/bucket"

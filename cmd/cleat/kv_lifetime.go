@@ -88,7 +88,8 @@ func (k *kvCommand) touchCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "touch <bucket> <key>",
 		Short: "Restart the TTL of a key, or give it another",
-		Long: `Restarts the TTL of a key by writing its value again, with the same TTL or with --ttl. This creates a revision.
+		Long: `Restarts the TTL of a key by writing its value again, with the same TTL or with --ttl. This creates a revision,
+unless the TTL is unchanged and the last one is younger than both a second and 1% of the TTL.
 
 A key that has expired or was deleted is not brought back, and a concurrent write is never overwritten.
 A key on a lease stays on it.

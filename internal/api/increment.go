@@ -46,15 +46,15 @@ type IncrementResponse struct {
 	Revision uint64 `json:"revision"`
 }
 
-// CheckIncrement returns an error if the keys of a bucket cannot be incremented.
-func (c *StreamConfig) CheckIncrement() *Error {
+// CheckRewrite returns invalid, with the reason, if the keys of a bucket cannot be incremented or touched.
+func (c *StreamConfig) CheckRewrite(invalid *Error) *Error {
 	switch {
 	case c.Mirror != nil:
-		return ErrIncrementInvalid.With("the bucket is a mirror; use its origin")
+		return invalid.With("the bucket is a mirror; use its origin")
 	case c.AllowMsgCounter:
-		return ErrIncrementInvalid.With("the bucket is a counter stream; publish with the header Nats-Incr")
+		return invalid.With("the bucket is a counter stream; publish with the header Nats-Incr")
 	case c.SubjectTransform != nil: // The sender may have no permission to read the key that it would be stored as.
-		return ErrIncrementInvalid.With("the bucket has a subject transform")
+		return invalid.With("the bucket has a subject transform")
 	}
 	return nil
 }

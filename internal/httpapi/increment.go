@@ -3,6 +3,7 @@ package httpapi
 import (
 	"net/http"
 	"strconv"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -35,33 +36,39 @@ func (c *call) increment() error {
 	return nil
 }
 
-// incrementRequest reads the parameters. It refuses a body and the headers of a put, because ignoring them would add
-// another amount than the client means, or make it believe that a retry is safe.
 func (c *call) incrementRequest() (q api.IncrementRequest, err error) {
-	refused := append([]string{"If-Match", "If-None-Match", header.MsgID, header.TTL, api.HeaderLease, api.HeaderMessage}, conditionHeaders...)
-	if err := c.refuseHeaders("the parameters amount, ttl and message, or a put", refused...); err != nil {
+	q.TTL, q.Message, err = c.rewriteParameters("an increment", "amount, ttl and message")
+	if err != nil || !c.query.Has("amount") {
 		return q, err
 	}
-	if n, _ := c.r.Body.Read(make([]byte, 1)); n > 0 {
-		return q, failf(http.StatusBadRequest, "an increment has no body: use the parameter amount")
+	amount, err := strconv.ParseInt(c.query.Get("amount"), 10, 64)
+	if err != nil {
+		return q, failf(http.StatusBadRequest, "invalid amount %q: use a 64-bit integer, as in 5 or -5", c.query.Get("amount"))
 	}
-	if c.query.Has("amount") {
-		amount, err := strconv.ParseInt(c.query.Get("amount"), 10, 64)
-		if err != nil {
-			return q, failf(http.StatusBadRequest, "invalid amount %q: use a 64-bit integer, as in 5 or -5", c.query.Get("amount"))
-		}
-		q.Amount = &amount
+	q.Amount = &amount
+	return q, nil
+}
+
+// rewriteParameters reads the parameters that an increment and a touch share. It refuses a body and the headers of a put,
+// because ignoring them would store another value than the client means, or make it believe that a retry is safe.
+func (c *call) rewriteParameters(request, parameters string) (ttl time.Duration, message string, err error) {
+	refused := append([]string{"If-Match", "If-None-Match", header.MsgID, header.TTL, api.HeaderLease, api.HeaderMessage}, conditionHeaders...)
+	if err := c.refuseHeaders("the parameters "+parameters+", or a put", refused...); err != nil {
+		return 0, "", err
+	}
+	if n, _ := c.r.Body.Read(make([]byte, 1)); n > 0 {
+		return 0, "", failf(http.StatusBadRequest, "%s has no body: use the parameters %s", request, parameters)
 	}
 	if c.bucket.Info.Config.Mirror != nil && (c.query.Has("ttl") || c.query.Has("message")) {
-		return q, c.mirrorRefusal()
+		return 0, "", c.mirrorRefusal()
 	}
 	if c.query.Has("ttl") {
 		h := nats.Header{}
 		if err := c.setTTL(h, c.query.Get("ttl")); err != nil {
-			return q, err
+			return 0, "", err
 		}
-		q.TTL = header.ParseTTL(h.Get(header.TTL))
+		ttl = header.ParseTTL(h.Get(header.TTL))
 	}
-	q.Message, err = c.message()
-	return q, err
+	message, err = c.message()
+	return ttl, message, err
 }

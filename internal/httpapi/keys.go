@@ -47,11 +47,15 @@ func (c *call) get() error {
 		c.w.WriteHeader(http.StatusNotModified)
 		return nil
 	}
+	c.writeValue(e.Value)
+	return nil
+}
+
+func (c *call) writeValue(value []byte) {
 	c.w.Header().Set("Content-Type", "application/octet-stream")
 	c.w.Header().Set("Content-Disposition", "attachment")
-	c.w.Header().Set("Content-Length", strconv.Itoa(len(e.Value)))
-	_, _ = pieceWriter{c.w}.Write(e.Value) // An error means that the client has disconnected.
-	return nil
+	c.w.Header().Set("Content-Length", strconv.Itoa(len(value)))
+	_, _ = pieceWriter{c.w}.Write(value) // An error means that the client has disconnected.
 }
 
 func (c *call) put() error {

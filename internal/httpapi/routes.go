@@ -30,7 +30,7 @@ func (c *call) route() (bucket string, serve func() error, err error) {
 	endpoints := c.endpoints(resource, bucket)
 	switch {
 	case endpoints == nil:
-		return "", nil, failf(http.StatusNotFound, "unknown path: use /v1/kv/[BUCKET[/KEY]], /v1/incr/BUCKET/KEY, /v1/txn/BUCKET, /v1/locks/BUCKET/KEY or /v1/leases/BUCKET[/ID]")
+		return "", nil, failf(http.StatusNotFound, "unknown path: use /v1/kv/[BUCKET[/KEY]], /v1/incr/BUCKET/KEY, /v1/touch/BUCKET/KEY, /v1/txn/BUCKET, /v1/locks/BUCKET/KEY or /v1/leases/BUCKET[/ID]")
 	case path != "" && !kv.ValidBucket(bucket):
 		return "", nil, failf(http.StatusBadRequest, "invalid bucket name %q: use letters, digits, - and _", bucket)
 	}
@@ -87,6 +87,8 @@ func (c *call) endpoints(resource, bucket string) []endpoint {
 		}
 	case resource == "incr" && c.key != "":
 		return []endpoint{on(http.MethodPost, c.increment, "amount", "ttl", "message")}
+	case resource == "touch" && c.key != "":
+		return []endpoint{on(http.MethodPost, c.touch, "ttl", "message")}
 	case resource == "txn" && c.key == "":
 		return []endpoint{on(http.MethodPost, c.transact, "message")}
 	}

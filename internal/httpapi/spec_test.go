@@ -54,7 +54,7 @@ func conform(t *testing.T, r *http.Response, body string) {
 	resource := strings.Split(r.Request.URL.Path, "/")[2]
 	path := "/v1/" + resource + "/{bucket}"
 	if strings.Count(r.Request.URL.Path, "/") > 3 {
-		path += map[string]string{"kv": "/{key}", "incr": "/{key}", "locks": "/{key}", "leases": "/{id}"}[resource]
+		path += map[string]string{"kv": "/{key}", "incr": "/{key}", "touch": "/{key}", "locks": "/{key}", "leases": "/{id}"}[resource]
 	} else if r.Request.URL.Path == "/v1/kv/" {
 		path = "/v1/kv/"
 	}

@@ -96,6 +96,7 @@ func (f *fuzzer) bucketStep(name string, cfg *api.StreamConfig) {
 		f.ask("CLEAT.LEASE.LIST", bucket, fuzzed[api.LeaseListRequest](f, name))
 	case n < 14:
 		f.ask("CLEAT.INCR", bucket+"."+oneOf(f.inputs, "n", "a", "a.b", "*"), fuzzed[api.IncrementRequest](f, name))
+		f.ask("CLEAT.TOUCH", bucket+"."+oneOf(f.inputs, "n", "a", "a.b", "*"), fuzzed[api.TouchRequest](f, name))
 	case n < 15:
 		f.ask("CLEAT.RANGE", keys, fuzzed[api.RangeRequest](f, name))
 	case n < 17:

@@ -22,7 +22,7 @@ import (
 // responders.
 func routes() []route {
 	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes(), leaseRoutes(), lockRoutes(), pastRoutes(),
-		incrementRoutes())
+		rewriteRoutes())
 }
 
 func accountRoutes() []route {

@@ -23,16 +23,21 @@ func AddCounter(n, amount int64) (sum int64, ok bool) {
 
 // CheckIncrement validates the increment of a key.
 func CheckIncrement(key string, q *api.IncrementRequest) *api.Error {
+	return checkRewrite(key, q.TTL, q.Message, api.ErrIncrementInvalid)
+}
+
+// checkRewrite validates what an increment and a touch have in common.
+func checkRewrite(key string, ttl time.Duration, message string, invalid *api.Error) *api.Error {
 	_, ofLock := LockOf(key)
 	switch {
 	case !ValidKey(key):
-		return api.ErrIncrementInvalid.With("the key is invalid")
+		return invalid.With("the key is invalid")
 	case ofLock:
 		return api.ErrIncrementOfLock
-	case q.TTL != 0 && q.TTL < time.Second:
+	case ttl != 0 && ttl < time.Second:
 		return api.ErrIncrementTTL
-	case !api.ValidMessage(q.Message):
-		return api.ErrIncrementInvalid.With(fmt.Sprintf("the message must be one line of at most %d bytes", api.MessageBytesMax))
+	case !api.ValidMessage(message):
+		return invalid.With(fmt.Sprintf("the message must be one line of at most %d bytes", api.MessageBytesMax))
 	}
 	return nil
 }

@@ -28,7 +28,12 @@ const probePause = 250 * time.Millisecond
 // immediately and without any effect. If the probe gets no reply but a later stream info request does, the server is
 // not cleat, and the error wraps nats.ErrNoResponders. A server that has answered a kind of request is not probed again.
 func (a API) Extension(ctx context.Context, subject, stream string, request, reply any) error {
-	return a.call(ctx, subject, request, reply, func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
+	return a.call(ctx, subject, request, reply, a.extensionExchange(stream))
+}
+
+// extensionExchange returns the function with which Extension obtains a reply.
+func (a API) extensionExchange(stream string) func(context.Context, string, []byte) (*nats.Msg, error) {
+	return func(ctx context.Context, subject string, body []byte) (*nats.Msg, error) {
 		m, err := a.requestWithProbes(ctx, subject, stream, body)
 		if Classify(err) == ClassNoResponder && a.Request(ctx, "STREAM.INFO."+stream, nil, nil) == nil {
 			// The server may have started between the two requests.
@@ -37,7 +42,7 @@ func (a API) Extension(ctx context.Context, subject, stream string, request, rep
 			}
 		}
 		return m, err
-	})
+	}
 }
 
 func (a API) requestWithProbes(ctx context.Context, subject, stream string, body []byte) (*nats.Msg, error) {

@@ -14,23 +14,23 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// counterRouteLasts is how long a counterRoute is used before it is looked up again. An upgrade, a new permission or the
+// rewriteRouteLasts is how long a rewriteRoute is used before it is looked up again. An upgrade, a new permission or the
 // promotion of a mirror therefore takes effect within that time.
-const counterRouteLasts = time.Minute
+const rewriteRouteLasts = time.Minute
 
-// errNotIncremented wraps a timeout or a lost connection that occurred before the increment was sent.
-var errNotIncremented = &Kind{ClassUnavailable, "the increment was not sent"}
+// errNotSent wraps a timeout or a lost connection that occurred before the write was sent.
+var errNotSent = &Kind{ClassUnavailable, "the write was not sent"}
 
 // Counters increments the keys of a bucket. It is safe for concurrent use.
 type Counters struct {
 	bucket *Bucket
-	route  atomic.Pointer[counterRoute]
+	route  atomic.Pointer[rewriteRoute]
 }
 
-// counterRoute says where and how increments are sent.
-type counterRoute struct {
+// rewriteRoute says where and how increments, or touches, are sent.
+type rewriteRoute struct {
 	origin     *Bucket
-	native     bool // the server takes api.IncrementRequest from this user
+	native     bool // the server takes the request from this user
 	found      time.Time
 	reconnects uint64 // of the connection, when it was found
 }
@@ -65,7 +65,7 @@ func (c *Counters) Increment(ctx context.Context, key string, q api.IncrementReq
 		if err == nil && reply.Revision == 0 {
 			return Counted{}, errors.New("the reply to an increment has no revision")
 		}
-		if !lacksIncrements(err) {
+		if !lacksRequest(err) {
 			c.route.Store(&r)
 			return Counted{Value: reply.Value, Revision: reply.Revision}, err
 		}
@@ -82,22 +82,30 @@ func (c *Counters) Increment(ctx context.Context, key string, q api.IncrementReq
 }
 
 // lookUp returns the route for an increment of a key.
-func (c *Counters) lookUp(ctx context.Context, key string) (r counterRoute, err error) {
-	reconnects := c.bucket.Conn().Stats().Reconnects
-	if known := c.route.Load(); known != nil && known.reconnects == reconnects && time.Since(known.found) < counterRouteLasts {
-		return *known, nil
+func (c *Counters) lookUp(ctx context.Context, key string) (_ rewriteRoute, err error) {
+	r, known := c.bucket.currentRoute(c.route.Load())
+	if known {
+		return r, nil
 	}
-	r = counterRoute{found: time.Now(), reconnects: reconnects}
 	if r.origin, err = c.bucket.writeTarget(ctx); err != nil || !r.origin.reportsHistory {
 		return r, err
 	}
 	// Extension concludes from silence that a request is unknown, so it must never carry a real increment.
 	err = r.origin.js.Extension(ctx, r.origin.incrementSubject(key), r.origin.Info.Config.Name, &api.IncrementRequest{Probe: true}, nil)
 	r.native = err == nil
-	if lacksIncrements(err) {
+	if lacksRequest(err) {
 		return r, r.origin.checkFallback(ctx, key, err)
 	}
 	return r, err
+}
+
+// currentRoute returns last if it is still valid, and otherwise a new route for the caller to complete. last may be nil.
+func (b *Bucket) currentRoute(last *rewriteRoute) (r rewriteRoute, known bool) {
+	reconnects := b.Conn().Stats().Reconnects
+	if last != nil && last.reconnects == reconnects && time.Since(last.found) < rewriteRouteLasts {
+		return *last, true
+	}
+	return rewriteRoute{found: time.Now(), reconnects: reconnects}, false
 }
 
 // writeTarget returns the bucket that takes b's writes: b itself, or a mirror's origin, which may be in another domain.
@@ -133,15 +141,15 @@ func (b *Bucket) incrementSubject(key string) string {
 	return api.IncrementSubject + b.Name + "." + key
 }
 
-// lacksIncrements reports whether an error proves that an increment had no effect, and that standard requests may work.
-func lacksIncrements(err error) bool { return NoSuchRequest(err) || Denied(err) }
+// lacksRequest reports whether an error proves that an increment or a touch had no effect, and that standard requests may work.
+func lacksRequest(err error) bool { return NoSuchRequest(err) || Denied(err) }
 
 // notSent converts the error of a step that precedes the write, so that NoEffect is true for it.
 func notSent(err error) error {
 	if NoEffect(err) {
 		return err
 	}
-	return errNotIncremented.Errorf("%s: %w", errNotIncremented.Text, err)
+	return errNotSent.Errorf("%s: %w", errNotSent.Text, err)
 }
 
 // replyOf returns an error as the server would have sent it.

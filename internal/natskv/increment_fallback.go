@@ -21,11 +21,11 @@ import (
 // the caller who has waited longest does not get the fewest attempts.
 const swapPauseMin, swapPauseSteps = 2 * time.Millisecond, 8
 
-var errContended = &Kind{ClassBusy, "other writers kept changing the key, so the increment was not applied"}
+var errContended = &Kind{ClassBusy, "other writers kept changing the key, so nothing was written"}
 
 // incrementBySwap repeats a write only after a refusal, and for no longer than the API's timeout.
 func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.IncrementRequest) (Counted, error) {
-	if refused := ConfigOf(&b.Info.Config).CheckIncrement(); refused != nil {
+	if refused := ConfigOf(&b.Info.Config).CheckRewrite(api.ErrIncrementInvalid); refused != nil {
 		return Counted{}, replyOf(refused)
 	}
 	var ended string // a lease that the bucket does not have
@@ -51,10 +51,15 @@ func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.Increme
 		case !WrongRevision(err):
 			return Counted{}, err
 		}
-		if time.Now().After(until) || !loop.Sleep(ctx, rand.N(swapPauseMin<<(attempt%swapPauseSteps))) {
+		if !pauseAfterConflict(ctx, attempt, until) {
 			return Counted{}, errContended
 		}
 	}
+}
+
+// pauseAfterConflict reports whether a compare-and-swap is to be tried again.
+func pauseAfterConflict(ctx context.Context, attempt int, until time.Time) bool {
+	return time.Now().Before(until) && loop.Sleep(ctx, rand.N(swapPauseMin<<(attempt%swapPauseSteps)))
 }
 
 // sum returns the new value of a key whose latest entry is prior.
@@ -112,9 +117,9 @@ func (b *Bucket) counterHeader(prior *Entry, q *api.IncrementRequest, ended stri
 	return h
 }
 
-// checkFallback returns the server's refusal of an increment, unless the fallback's read and write get answers. An import
+// checkFallback returns the server's refusal of an increment or a touch, unless the fallback's read and write get answers. An import
 // or a leaf connection may drop what it does not permit, and a dropped write would have an unknown outcome. The refusal
-// alone does not decide, because it may concern only the increment's subject.
+// alone does not decide, because it may concern only the request's subject.
 func (b *Bucket) checkFallback(ctx context.Context, key string, refusal error) error {
 	if !HasCode(refusal, api.ErrKeysDenied.ErrCode) {
 		return nil

@@ -27,12 +27,13 @@ type counterRig struct {
 	admin    jetstream.JetStream
 	bucket   *natskv.Bucket // opened by admin
 	counters *natskv.Counters
+	touches  *natskv.Touches
 	connect  func(user string) jetstream.JetStream
 }
 
-// The user "fallback" may send neither increments nor lock requests.
+// The user "fallback" may send no increments, touches or lock requests.
 const counterUsers = `authorization { users: [{user: request, password: pw},
-	{user: fallback, password: pw, permissions: {publish: {deny: ["$JS.API.CLEAT.INCR.>", "$JS.API.CLEAT.LOCK.>"]}}}] }`
+	{user: fallback, password: pw, permissions: {publish: {deny: ["$JS.API.CLEAT.INCR.>", "$JS.API.CLEAT.TOUCH.>", "$JS.API.CLEAT.LOCK.>"]}}}] }`
 
 func (r *counterRig) must(err error) {
 	r.Helper()
@@ -75,7 +76,7 @@ func newCounterRig(t *testing.T, way string) *counterRig {
 	r.must(err)
 	b, err := natskv.Open(ctx, r.connect(way), "B")
 	r.must(err)
-	r.counters = natskv.NewCounters(b)
+	r.counters, r.touches = natskv.NewCounters(b), natskv.NewTouches(b)
 	return r
 }
 

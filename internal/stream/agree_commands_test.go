@@ -27,6 +27,9 @@ var commandGenerators = map[Kind]commandGenerator{
 	KindPublish:   {120, roleWritable, func(g *logGenerator) []byte { return AppendPublish(nil, g.key(), g.putHeader(), g.value()) }},
 	KindTrial:     {1, roleWritable, func(g *logGenerator) []byte { return EncodeTrial(g.key(), g.putHeader(), g.value()) }},
 	KindIncrement: {3, roleWritable, func(g *logGenerator) []byte { return EncodeIncrement(g.key(), nil, g.Int64N(9)-4) }},
+	KindTouch: {6, roleWritable, func(g *logGenerator) []byte {
+		return EncodeTouch(g.key(), oneOf(g, nil, header.Add(nil, header.TTL, "3s")), g.oneIn(2))
+	}},
 	KindBatch:     {2, roleWritable, func(g *logGenerator) []byte { return EncodeBatch(g.members()) }},
 	KindBareBatch: {2, roleWritable, func(g *logGenerator) []byte { return EncodeBareBatch(g.members()) }},
 	KindFast:      {1, roleWritable, func(g *logGenerator) []byte { return EncodeFast(g.oneIn(2), g.members()) }},

@@ -91,7 +91,7 @@ type Result struct {
 	Purged    uint64         // messages removed by a purge
 	Rest      *Purge         // what is left of a purge of some, if anything is
 	Created   int64          // of the consumer that a command was about (Unix nanoseconds)
-	Value     string         // of the counter that the message has changed; see also Result.Lock
+	Value     string         // of the counter that the message has changed; see also Result.Lock and Touched
 	Refused   []Refused      // members of a fast batch
 	Republish []*Republished // to be published, if the stream's configuration asks for it
 	Far       bool           // another server has told of it

@@ -68,6 +68,8 @@ func (s *Stream) Displaced(p *Proposal) int {
 	}
 	q := p.unwrapped()
 	switch row := &kinds[q.Kind()]; {
+	case q.is(KindTouch): // It copies the value, and removes one of about that size.
+		return int(touchGrowth(s, q.Encoded))
 	case row.removes != nil:
 	case !set.readsRemoved, row.messages == nil && row.imported == nil:
 		return 0

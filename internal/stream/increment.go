@@ -32,7 +32,7 @@ func (a *apply) increment(parts publishParts, r *Result) error {
 		r.Err = api.ErrUnavailable
 		return nil
 	}
-	r.Err = a.set.Config.CheckIncrement()
+	r.Err = a.set.Config.CheckRewrite(api.ErrIncrementInvalid)
 	if r.Err != nil {
 		return nil
 	}

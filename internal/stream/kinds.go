@@ -144,6 +144,9 @@ const (
 	// KindStepBytes sets Configure.StepBytes, for a stream that was last configured before meta.FormatRemovalBytes:
 	// | bytes uvarint |.
 	KindStepBytes Kind = 101
+
+	// KindTouch stores a key's value again, to restart its TTL. It is encoded like KindPublish, with | flags 1 | as data.
+	KindTouch Kind = 110
 )
 
 // kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
@@ -312,6 +315,9 @@ func init() {
 
 		KindStepBytes: {name: "StepBytes", format: 17, stores: never, urgency: Immediate,
 			apply: (*apply).applyStepBytes},
+
+		KindTouch: {name: "Touch", format: 18, messages: oneMessage, scope: itsKey, growth: touchGrowth,
+			apply: decoded(decodePublish, (*apply).touch)},
 	}
 }
 

@@ -83,6 +83,7 @@ func exampleCommands() [][]byte {
 		AppendMirrored(nil, &Mirrored{Origin: 1, Prev: 2, Seq: 3, Time: 4, Subject: key, Data: value, Timed: true, Expires: 5}),
 		{byte(KindCountAllowance)},
 		withUndoBudget(1, EncodeExpire()),
+		EncodeTouch(key, nil, true),
 	}
 }
 

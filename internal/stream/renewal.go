@@ -11,6 +11,17 @@ const (
 	renewalRounding = 63
 )
 
+// OnlyRenews reports whether Renews holds for each message that a command stores. Any goroutine may call it.
+func (s *Stream) OnlyRenews(p *Proposal) bool {
+	return p.EachMessage(func(m Message) bool {
+		if p.is(KindTouch) {
+			last, _ := s.newest(m.Subject)
+			m.Data = last.Data
+		}
+		return s.Renews(m)
+	})
+}
+
 // Renews reports whether a message rewrites an existing key at about the same size, and either replaces a revision or
 // keeps a small key from expiring. Such writes are admitted when memory is short. Any goroutine may call it.
 func (s *Stream) Renews(m Message) bool {

@@ -19,6 +19,7 @@ import (
 // In some runs, clients increment one key through every server. No two replies may have the same value, the values must
 // follow real time and the revisions, and the final value must lie between the confirmed increments and those plus the
 // unknown ones. The clients also send an increment between two puts without waiting, which must keep their order.
+// They touch the counter too, which must return a current value, and must never store an older one.
 
 const counterClients, counterKey = 4, "counter"
 
@@ -76,9 +77,12 @@ func (a *actor) counters() {
 			for n := 0; c.active(); n++ {
 				time.Sleep(time.Duration(c.random.Int64N(int64(2 * pause))))
 				c.move()
-				if n%4 == 3 {
+				switch n % 5 {
+				case 3:
 					c.incrementBetweenPuts(fmt.Sprint(c.name, "-", n))
-				} else {
+				case 4:
+					c.touch(t)
+				default:
 					c.increment(t)
 				}
 			}
@@ -124,6 +128,28 @@ func (c *contender) increment(t *tally) {
 		t.confirmed, t.highest = append(t.confirmed, increment{r, floor}), max(t.highest, r.Value)
 	case !errors.Is(err, errRefused):
 		t.unknown++
+	}
+}
+
+// touch gives the counter another TTL, which outlasts every clock fault.
+func (c *contender) touch(t *tally) {
+	t.mu.Lock()
+	floor := t.highest
+	t.mu.Unlock()
+	body, _ := json.Marshal(&api.TouchRequest{TTL: 20*365*24*time.Hour + time.Duration(c.random.IntN(3))*time.Second})
+	m, err := c.home.request(api.Prefix+api.TouchSubject+c.l.Name+"."+counterKey, "", body)
+	if err != nil {
+		return
+	}
+	if m.header["Nats-Sequence"] == "" {
+		var r api.SuccessResponse
+		if json.Unmarshal(m.data, &r) == nil && r.Error != nil && r.Error.ErrCode == api.ErrNoMessageFound.ErrCode && floor > 0 {
+			c.w.violated(fmt.Errorf("%s: a touch found no counter after %d was confirmed", c.l.Name, floor))
+		}
+		return
+	}
+	if value, err := strconv.ParseInt(string(m.data), 10, 64); err != nil || value < floor {
+		c.w.violated(fmt.Errorf("%s: a touch returned %q after %d was confirmed", c.l.Name, m.data, floor))
 	}
 }
 

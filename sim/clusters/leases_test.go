@@ -106,6 +106,7 @@ func (a *actor) newLocking(name string) *locking {
 	b := &bucket{Bucket: kv.Bucket{Name: name, Engine: []string{"file", "rocksdb"}[w.seed%2], History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	cfg := b.StreamConfig()
 	cfg.MaxMsgsPerSubject = 1 << 20 // The judge needs every revision.
+	cfg.AllowMsgTTL = name == "counters"
 	if !w.within(longest, "create "+b.Name, func() error {
 		_, err := a.host().call("STREAM.CREATE."+cfg.Name, cfg)
 		return err

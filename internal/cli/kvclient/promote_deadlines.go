@@ -102,7 +102,7 @@ func (c Client) touchMoved(ctx context.Context, b *natskv.Bucket, moved *natskv.
 		c.Warn("key " + e.Key + " keeps its deadline, because it is ephemeral and would end with this command")
 		return false, nil
 	}
-	e.Header = touchedHeader(e.Header)
+	e.Header = natskv.TouchedHeader(e.Header)
 	_, err = b.Write(ctx, e, &e.Revision)
 	if natskv.WrongRevision(err) || natskv.LeaseEnded(err) {
 		return false, nil

@@ -3,10 +3,7 @@ package kvclient
 import (
 	"context"
 	"fmt"
-	"maps"
-	"strings"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -58,8 +55,7 @@ func (c AsOf) Timed(ctx context.Context, entries []jetstream.KeyValueEntry) []Ti
 	return timed
 }
 
-// Touch writes a key's value again, with c.TTL or else with the TTL that it has, and returns the new revision. The
-// write is a compare-and-swap. After a conflict it starts over with the newer value.
+// Touch restarts a key's TTL, or gives it c.TTL, and returns the key's revision; see natskv.Touches.
 func (c Client) Touch(ctx context.Context, bucket, key string) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
@@ -67,56 +63,18 @@ func (c Client) Touch(ctx context.Context, bucket, key string) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	for {
-		e, err := b.Last(ctx, key)
-		if err != nil {
-			return 0, err
-		}
-		if !e.Exists() {
-			return 0, jetstream.ErrKeyNotFound
-		}
-		// A rewrite would depose the holder, and leave a value that blocks the lock until it expires.
-		locked, err := b.ClaimsLock(ctx, e)
-		if err != nil {
-			return 0, err
-		}
-		if locked {
-			return 0, errTouchOfLock(bucket, key)
-		}
-		owned := e.Header.Get(api.HeaderSession) != ""
-		e.Header = touchedHeader(e.Header)
-		if c.TTL > 0 {
-			e.Header.Set(jetstream.MsgTTLHeader, c.TTL.String())
-		}
-		if e.Header.Get(jetstream.MsgTTLHeader) == "" && b.Info.Config.MaxAge == 0 {
-			return 0, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s has no TTL to restart", bucket, key),
-				Hints: []string{"give it one: cleat kv touch " + cli.Words(bucket, key) + " --ttl 30m"}}
-		}
-		revision, err := b.Write(ctx, e, &e.Revision)
-		if e.Header.Get(api.HeaderLease) != "" && natskv.ConflictsAt(err, e.Revision) { // Every retry would be refused, too.
-			return 0, errTouchOfLock(bucket, key)
-		}
-		if natskv.WrongRevision(err) {
-			continue
-		}
-		if err == nil && owned {
-			c.Warn("key " + key + " is ephemeral and now belongs to this command's connection, so it will be deleted after the command ends")
-		}
-		return revision, err
+	c.Tolerate(api.TouchSubject)
+	touched, err := natskv.NewTouches(b).Touch(ctx, key, api.TouchRequest{TTL: c.TTL, NoValue: true})
+	switch {
+	case natskv.HasCode(err, api.ErrIncrementOfLock.ErrCode):
+		return 0, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s belongs to a lock, which only its holder renews", bucket, key)}
+	case err != nil:
+		return 0, err
+	case touched.NoTTL:
+		return 0, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s has no TTL to restart", bucket, key),
+			Hints: []string{"give it one: cleat kv touch " + cli.Words(bucket, key) + " --ttl 30m"}}
+	case touched.Adopted:
+		c.Warn("key " + key + " is ephemeral and now belongs to this command's connection, so it will be deleted after the command ends")
 	}
-}
-
-func errTouchOfLock(bucket, key string) error {
-	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s belongs to a lock, which only its holder renews", bucket, key)}
-}
-
-// touchedHeader returns the headers to keep when a value is rewritten to restart its TTL. It drops the headers that
-// applied only to the original write.
-func touchedHeader(stored nats.Header) nats.Header {
-	h := nats.Header{}
-	maps.Copy(h, stored)
-	maps.DeleteFunc(h, func(name string, _ []string) bool {
-		return name != jetstream.MsgTTLHeader && name != api.HeaderLease && (strings.HasPrefix(name, "Nats-") || strings.HasPrefix(name, "Cleat-"))
-	})
-	return h
+	return touched.Revision, nil
 }

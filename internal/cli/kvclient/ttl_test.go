@@ -18,7 +18,8 @@ import (
 	"github.com/cleatkv/cleat/test/wait"
 )
 
-// touchRig has the bucket B, and a client that runs `touch --ttl 10h` on a connection of its own.
+// touchRig has the bucket B, and a client that runs `touch --ttl 10h` on a connection of its own. It may not send the
+// request, so it falls back to compare-and-swap.
 type touchRig struct {
 	*testing.T
 	js      jetstream.JetStream
@@ -58,7 +59,8 @@ func (c *hookedConn) Write(b []byte) (int, error) {
 // newTouchRig runs rival, unless it is nil, between the toucher's first read and its first write.
 func newTouchRig(t *testing.T, rival func(*touchRig) error) *touchRig {
 	r := &touchRig{T: t}
-	server, err := embedded.Start()
+	server, err := embedded.Start(embedded.WithConfig(
+		`no_auth_user: a, authorization { users: [{user: a, permissions: {publish: {deny: "$JS.API.CLEAT.TOUCH.>"}}}] }`))
 	r.must(nil, err)
 	t.Cleanup(func() { r.must(nil, server.Close()) })
 	connect := func(options ...nats.Option) jetstream.JetStream {

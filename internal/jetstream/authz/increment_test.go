@@ -9,10 +9,15 @@ import (
 )
 
 func TestIncrementNeedsBothReadAndWrite(t *testing.T) {
-	const (
-		request, put = api.Prefix + api.IncrementSubject + "b.k", "$KV.b.k"
-		get, direct  = "$JS.API.STREAM.MSG.GET.KV_b", "$JS.API.DIRECT.GET.KV_b.$KV.b.k"
-	)
+	testNeedsBothReadAndWrite(t, api.Prefix+api.IncrementSubject+"b.k")
+}
+
+func TestTouchNeedsBothReadAndWrite(t *testing.T) {
+	testNeedsBothReadAndWrite(t, api.Prefix+api.TouchSubject+"b.k")
+}
+
+func testNeedsBothReadAndWrite(t *testing.T, request string) {
+	const put, get, direct = "$KV.b.k", "$JS.API.STREAM.MSG.GET.KV_b", "$JS.API.DIRECT.GET.KV_b.$KV.b.k"
 	allow := func(subjects ...string) *auth.Subjects { return &auth.Subjects{Allow: subjects} }
 	for name, c := range map[string]struct {
 		by   *broker.Client

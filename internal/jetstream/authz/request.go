@@ -71,6 +71,7 @@ var kinds = []kind{
 	{subject: "DIRECT.GET.*", action: grant.Read, keys: getKeys, reply: statusReply},
 	{subject: "STREAM.MSG.GET.*", action: grant.Read, keys: getKeys, secrets: inReply},
 	{subject: api.IncrementSubject + "*.>", byBucket: true, action: grant.Write, secrets: inRequest | inReply},
+	{subject: api.TouchSubject + "*.>", byBucket: true, action: grant.Write, secrets: inRequest | inReply},
 	{subject: "CLEAT.LEASE.RENEW.*.*", byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseUseDenied, secrets: noSecrets},
 	{subject: api.LockSubject + "ACQUIRE.*.>", byBucket: true, action: grant.Write, secrets: inRequest},
 	{subject: api.LockSubject + "RELEASE.*.>", byBucket: true, action: grant.Write, secrets: inRequest},

@@ -26,8 +26,8 @@ type turn struct {
 type ack struct {
 	account   *broker.Account
 	reply     string
-	private   bool // see heldAck.private
-	end       int  // the end offset of its body in buf; the body starts at the previous ack's end
+	private   *privateReply
+	end       int // the end offset of its body in buf; the body starts at the previous ack's end
 	republish []*stream.Republished
 }
 
@@ -56,12 +56,10 @@ func (r *Acks) addLocked(a *broker.Account, one *heldAck) {
 		t = r.take()
 		r.next = t
 	}
-	if one.private != nil {
-		t.buf = append(t.buf, one.private...)
-	} else if one.reply != "" {
+	if one.private == nil && one.reply != "" {
 		t.buf = one.ack.AppendJSON(t.buf)
 	}
-	t.acks = append(t.acks, ack{account: a, reply: one.reply, private: one.private != nil, end: len(t.buf), republish: one.republish})
+	t.acks = append(t.acks, ack{account: a, reply: one.reply, private: one.private, end: len(t.buf), republish: one.republish})
 }
 
 // Republish queues copies of stored messages for a stream's republish subjects.
@@ -92,8 +90,8 @@ func (r *Acks) Send() {
 		a := &t.acks[i]
 		switch {
 		case a.reply == "":
-		case a.private:
-			a.account.PublishPrivate(&t.out, a.reply, "", nil, t.buf[begin:a.end])
+		case a.private != nil:
+			a.account.PublishPrivate(&t.out, a.reply, "", a.private.header, a.private.data)
 		default:
 			a.account.Publish(&t.out, a.reply, "", nil, t.buf[begin:a.end])
 		}
@@ -114,9 +112,12 @@ func (r *Acks) Send() {
 type heldAck struct {
 	reply     string
 	ack       api.PubAck
-	private   []byte // if set, it is sent instead of ack; it has a key's value, see broker.ContentPrivate
+	private   *privateReply // if set, it is sent instead of ack
 	republish []*stream.Republished
 }
+
+// privateReply is a reply that has a key's value; see broker.ContentPrivate.
+type privateReply struct{ header, data []byte }
 
 // heldAcks delays a stream's acknowledgements until its watchers have been notified of the writes. They cannot wait in
 // Acks, because another shard may call Acks.Send at any time.

@@ -62,7 +62,10 @@ type Handler struct {
 	// they are not called concurrently.
 	subs []*broker.Sub
 
-	subjects atomic.Pointer[[]string] // those of subs, for Increment
+	subjects atomic.Pointer[[]string] // those of subs, for rewrite
+
+	// touchedBytes is the size of the largest recent result. Without a local replica, it stands for the size of a touched value.
+	touchedBytes atomic.Int64
 
 	// transform is the stream's, or nil. The state machine applies it; admission uses it to find the stored subject.
 	transform atomic.Pointer[subject.Transform]
