@@ -114,7 +114,7 @@ func TestTouchKeepsTheHeadersOfTheValueAndItsLease(t *testing.T) {
 		t.Fatal(err)
 	}
 	lease := granted.ID
-	s.request("$KV.b.k", "Content-Type: text/plain; Nats-Msg-Id: 1; Cleat-Message: first; Cleat-Remaining: 5; Cleat-Lease: "+lease, "é")
+	s.user("$G", nil, nil).code(t, "$KV.b.k", block("Content-Type: text/plain|Nats-Msg-Id: 1|Cleat-Message: first|Cleat-Remaining: 5|Cleat-Lease: "+lease), "é")
 	s.wantTouch("k", "", "é 1 unknown")
 	if got := s.touch("k", `{"ttl":60000000000,"message":"why"}`); !strings.HasPrefix(got, "é 2 key_ttl") {
 		t.Errorf("the touch returned %q", got)
