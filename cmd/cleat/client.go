@@ -81,7 +81,7 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 			zeroTTL: k.ttl == 0 && cmd.Flags().Changed("ttl"),
 			out:     k.printer(os.Stdout),
 			style:   cli.StyleFor(os.Stdout, session.Colors),
-			ask:     &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
+			ask:     &cli.Prompter{In: os.Stdin, Out: os.Stdout, Server: session.Server},
 		}
 		r.out.Target = session.Target
 		err = do(ctx, r, args)

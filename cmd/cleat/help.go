@@ -56,7 +56,7 @@ func newConnectionTopic(root *cobra.Command) *cobra.Command {
 	topic.SetHelpFunc(func(c *cobra.Command, _ []string) {
 		fmt.Fprintf(c.OutOrStdout(), `Every command that connects to a server accepts these flags, before or after its name. A flag overrides its
 environment variable, and both override the context. The context is the one that --context names, or else the one
-selected in the nats tool.
+selected in the nats tool. If --context names it, variables replace neither its server nor its login.
 
 %s`, root.PersistentFlags().FlagUsages())
 	})

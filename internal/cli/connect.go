@@ -28,7 +28,7 @@ type Conn = natskv.Conn
 type Session struct {
 	Conn    *Conn
 	JS      jetstream.JetStream
-	Context string // name of the context in use, "" if none
+	Context string // name of the context that has supplied the URL, "" if none
 	URL     string // where it was asked to connect
 	Colors  string // color scheme, "" if none
 	Timeout time.Duration
@@ -51,13 +51,15 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	}
 	s := &Session{
 		Conn:    &Conn{Movable: !o.NoFailover},
-		Context: name,
 		URL:     firstOf(settings.URL, nats.DefaultURL),
 		Colors:  settings.ColorScheme,
 		Timeout: o.Timeout,
 		Target:  o.target(settings, name),
 
 		noFailover: o.NoFailover,
+	}
+	if o.applied.URL == "" {
+		s.Context = name
 	}
 	log = Escaping(log)
 	opts, err := settings.natsOptions()
@@ -123,6 +125,22 @@ func (s *Session) handleEvents(login *login, log io.Writer) {
 		}
 		reconnected = time.Now()
 	})
+}
+
+// Server describes the server that the session is connected to now, such as "staging: n1 at nats://10.0.0.1:4222".
+// The name tells servers apart behind a tunnel or a load balancer.
+func (s *Session) Server() string {
+	server := StripURLs(firstOf(s.Conn.ConnectedUrl(), s.URL)) // The former is empty during a reconnect.
+	if name := s.Conn.ConnectedServerName(); name != "" && name != s.Conn.ConnectedServerId() {
+		server = name + " at " + server
+	}
+	if s.Context != "" {
+		server = s.Context + ": " + server
+	}
+	if domain := s.JS.Options().Domain; domain != "" {
+		server += ", domain " + domain
+	}
+	return oneLine(server)
 }
 
 // API returns the client core on this connection.

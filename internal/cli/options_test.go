@@ -77,6 +77,29 @@ func TestContextIsOverriddenByEnvironmentAndFlags(t *testing.T) {
 	}
 }
 
+func TestNamedContextOverridesEnvironment(t *testing.T) {
+	writeContexts(t)
+	bare := filepath.Join(os.Getenv("XDG_CONFIG_HOME"), "elsewhere.json")
+	for name, value := range map[string]string{"NATS_URL": "env:1", "NATS_USER": "eu", "NATS_PASSWORD": "ep", "NATS_CA": "env.pem"} {
+		t.Setenv(name, value)
+	}
+	for args, want := range map[string]string{
+		"--context local":              "nats://local:1 lu lp",
+		"--context prod":               "nats://prod:1  ",
+		"--context local -s env:1":     "env:1 lu lp",
+		"--context local --user u":     "nats://local:1 u ep",
+		"--context local --password p": "nats://local:1 lu p",
+		"--context " + bare:            "nats://elsewhere:1 eu ep",
+		"--context local --no-context": "env:1 eu ep",
+		"--context=":                   "env:1 eu ep",
+	} {
+		s, _, err := resolveArgs(t, strings.Fields(args)...)
+		if got := s.URL + " " + s.User + " " + s.Password; err != nil || got != want || s.CA != "env.pem" {
+			t.Errorf("%s: got %q with CA %q, %v; want %q", args, got, s.CA, err, want)
+		}
+	}
+}
+
 func TestContextByNameAndByFile(t *testing.T) {
 	writeContexts(t)
 	t.Setenv("HOME", "/home/me")

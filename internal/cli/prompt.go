@@ -18,7 +18,7 @@ var ErrNoTerminal = errors.New("cannot ask for confirmation without a terminal")
 // the question on: one that nobody sees must not be answered by what happens to be on standard input.
 type Prompter struct {
 	In, Out *os.File
-	Context string // shown before the question, so that nobody deletes from the wrong system
+	Server  func() string // shown before the question, so that nobody deletes from the wrong system
 }
 
 // screen is where to show questions: Out, or the terminal itself when Out goes elsewhere; nil if there
@@ -38,10 +38,7 @@ func (p *Prompter) screen() *os.File {
 }
 
 func (p *Prompter) prefix() string {
-	if p.Context == "" {
-		return "? "
-	}
-	return "[" + p.Context + "] ? "
+	return "[" + p.Server() + "] ? "
 }
 
 // Confirm asks a question that an empty answer denies. A no is ErrCancelled.

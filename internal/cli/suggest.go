@@ -20,7 +20,7 @@ type Target struct {
 func (o *Options) Target() Target {
 	resolved, context, err := o.resolve()
 	if err != nil {
-		resolved.URL = o.URL
+		resolved.URL, o.applied = o.URL, o.Settings
 	}
 	return o.target(resolved, context)
 }
@@ -29,7 +29,7 @@ func (o *Options) target(resolved Settings, context string) Target {
 	if o.Context != "" && !o.NoContext {
 		context = o.Context // It may be a path.
 	}
-	given := o.Settings
+	given := o.applied
 	if given.User != "" && given.Password == "" { // A user without a password is a token.
 		given.User, given.Token = "", given.User
 		if o.ambient("user") {
@@ -44,7 +44,7 @@ func (o *Options) target(resolved Settings, context string) Target {
 	}
 	var t Target
 	add := func(flag, value string) {
-		if value != "" && value != o.fromEnvironment(envOf[flag]) {
+		if value != "" && (value != o.fromEnvironment(envOf[flag]) || o.namesContext() && o.flags.Changed(flag)) {
 			t.Flags = append(t.Flags, "--"+flag, value)
 		}
 	}
@@ -61,7 +61,7 @@ func (o *Options) target(resolved Settings, context string) Target {
 	} else if userinfo != "" {
 		given.Token = userinfo
 	}
-	add("server", servers) // Also with a context, because $NATS_URL would override the context's URL.
+	add("server", servers) // Also with a context, because in the nats tool $NATS_URL overrides the context's URL.
 	add("context", context)
 	if o.NoContext {
 		t.Flags = append(t.Flags, "--no-context")
@@ -106,7 +106,7 @@ func (o *Options) ambient(flag string) bool {
 		return false
 	}
 	f := o.flags.Lookup(flag)
-	return !f.Changed || f.Value.String() == os.Getenv(envOf[flag])
+	return !f.Changed || !o.namesContext() && f.Value.String() == os.Getenv(envOf[flag])
 }
 
 // WithoutLogin returns the target without credentials, for suggested commands that another user has to run. It keeps

@@ -46,13 +46,28 @@ func TestTargetOmitsWhatTheEnvironmentSupplies(t *testing.T) {
 	t.Setenv("NATS_CA", "ca.pem")
 	for args, want := range map[string]string{
 		"":                                  "",
-		"--context prod":                    "--context prod",
+		"--context prod":                    "--server nats://prod:1 --context prod",
 		"-s nats://u:s3cr3t@env:1 --user u": "",
 		"-s a:1 --tlsca other.pem":          "--server a:1 --tlsca other.pem",
 		"--user v --password other":         "--user v NATS_PASSWORD",
 	} {
 		target := targetOf(t, args)
 		if got := strings.Join(append([]string{target.Command()}, target.Secrets...), " "); got != want {
+			t.Errorf("%s:\n got %s\nwant %s", args, got, want)
+		}
+	}
+}
+
+// Beside --context, an omitted flag would give way to the context instead of its variable.
+func TestTargetKeepsFlagsBesideANamedContext(t *testing.T) {
+	writeContexts(t)
+	t.Setenv("NATS_URL", "env:1")
+	t.Setenv("NATS_CONTEXT", "prod")
+	for args, want := range map[string]string{
+		"--context prod":          "--server nats://prod:1 --context prod",
+		"--context prod -s env:1": "--server env:1 --context prod",
+	} {
+		if got := targetOf(t, args).Command(); got != want {
 			t.Errorf("%s:\n got %s\nwant %s", args, got, want)
 		}
 	}
