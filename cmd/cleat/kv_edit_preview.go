@@ -3,8 +3,10 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
 )
 
 // errDryRun stops an edit after its preview.
@@ -15,11 +17,31 @@ type editRecord struct {
 	Bucket   string              `json:"bucket"`
 	Changes  []api.SettingChange `json:"changes"`
 	Warnings []string            `json:"warnings"`
+
+	discards bool // a warning is about the loss of data
 }
 
 func (r *clientRun) previewEdit(ctx context.Context, bucket string, old, next *api.StreamConfig) (*editRecord, error) {
-	losses, err := r.Discards(ctx, bucket, next)
-	return &editRecord{bucket, append([]api.SettingChange{}, api.ConfigChanges(old, next)...), append([]string{}, losses...)}, err
+	losses, warnings, err := r.Discards(ctx, bucket, next)
+	return &editRecord{Bucket: bucket, Changes: append([]api.SettingChange{}, api.ConfigChanges(old, next)...),
+		Warnings: append([]string{}, append(losses, warnings...)...), discards: len(losses) > 0}, err
+}
+
+// confirmEdit asks before an edit that discards data. The warnings precede the question, so it removes them from preview.
+func (r *clientRun) confirmEdit(ctx context.Context, preview *editRecord, force bool) error {
+	if !preview.discards {
+		return nil
+	}
+	for _, warning := range preview.Warnings {
+		note("warning: " + warning)
+	}
+	preview.Warnings = nil
+	err := r.confirm(ctx, force, "Discard this data of bucket "+preview.Bucket+"?", "Skipping edit")
+	if errors.Is(err, cli.ErrNoTerminal) {
+		return &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("this would discard data of bucket %s: %w", preview.Bucket, cli.ErrNoTerminal),
+			Hints: []string{"to discard it, skip the confirmation with --force"}}
+	}
+	return err
 }
 
 func (r *clientRun) showEdit(preview *editRecord) error {

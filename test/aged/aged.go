@@ -87,7 +87,7 @@ func (b *Bucket) Age(js jetstream.JetStream) (edit []string, err error) {
 		return nil, err
 	}
 	each := 96 + 2*len(sample.Subject) + len(value) + len(sample.Header.Get(api.HeaderWriter)) // As the window counts it.
-	return []string{"kv", "edit", b.Name, "--retain-bytes", strconv.Itoa(b.Revisions*each + extra)}, nil
+	return []string{"kv", "edit", b.Name, "--retain-bytes", strconv.Itoa(b.Revisions*each + extra), "--force"}, nil
 }
 
 // Info returns the bucket's stream info, which has the fields that the official client drops.

@@ -241,7 +241,7 @@ func (r *run) prepareRollback() func() {
 
 func (r *run) compact() {
 	r.cleat("kv", "compact", r.Name, "--force") // It keeps markers for 30 minutes.
-	r.cleat("kv", "edit", r.Name, "--compact-after", "1s")
+	r.cleat("kv", "edit", r.Name, "--compact-after", "1s", "--force")
 	r.await(func() error { return r.Tidy(r.js) })
 }
 
@@ -258,7 +258,7 @@ func (r *run) prepareExpiry() func() {
 }
 
 func (r *run) shorten() {
-	r.cleat("kv", "edit", r.Name, "--retain-bytes", "100000")
+	r.cleat("kv", "edit", r.Name, "--retain-bytes", "100000", "--force")
 	r.await(func() error {
 		info, err := r.Info(r.js)
 		if err == nil && info.Window.Bytes > 100_000 {

@@ -37,8 +37,8 @@ func command(args ...string) func(*run) { return func(r *run) { r.cleat(args...)
 var largeRemovals = []largeRemoval{
 	{name: "delete", start: command("kv", "del", "bundles", ">", "--force")},
 	{name: "pipelined", start: func(r *run) { r.writeAll(nats.Header{"KV-Operation": {"DEL"}}) }},
-	{name: "expiry", start: command("kv", "edit", "bundles", "--ttl", "1s")},
-	{name: "history", flags: []string{"--history", "2"}, replaced: true, start: command("kv", "edit", "bundles", "--history", "1")},
+	{name: "expiry", start: command("kv", "edit", "bundles", "--ttl", "1s", "--force")},
+	{name: "history", flags: []string{"--history", "2"}, replaced: true, start: command("kv", "edit", "bundles", "--history", "1", "--force")},
 	{name: "purge", start: (*run).purge},
 	{name: "erasure", replaced: true, start: (*run).purge},
 	{name: "mirrored-delete", mirrored: true, start: command("kv", "del", "bundles", ">", "--force")},

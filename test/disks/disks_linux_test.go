@@ -107,7 +107,7 @@ func (s *site) freeFullDisks() {
 	s.awaitPuts(ledger.Refused)
 	s.cli(process.App, "kv", "del", bucket, "bulk.1.>", "--force", "--message", message)
 	s.cli(process.App, "kv", "del", bucket, "bulk.2.>", "--force", "--message", message)
-	command := regexp.MustCompile("`cleat (kv edit \\S+ --retain-bytes \\d+)")
+	command := regexp.MustCompile("`cleat (kv edit \\S+ --retain-bytes \\d+ --force)")
 	wait.Within(s.t, patience, "the advice to work", func() error {
 		out, err := s.check()
 		if m := command.FindStringSubmatch(out); m != nil {

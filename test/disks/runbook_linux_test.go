@@ -58,7 +58,7 @@ func (s *site) followRunbook(overflows bool) {
 	s.logFree(fmt.Sprintf("deleted (%s)", bytes.TrimSpace(out)))
 
 	// A lowered TTL ends the older half of the keys.
-	s.cli(process.App, "kv", "edit", bucket, "--ttl", time.Since(written[len(written)/2]).Round(time.Millisecond).String())
+	s.cli(process.App, "kv", "edit", bucket, "--ttl", time.Since(written[len(written)/2]).Round(time.Millisecond).String(), "--force")
 	s.cli(process.App, "kv", "edit", bucket, "--ttl", "0")
 	wait.Within(s.t, runbookPatience, "the expiry", func() error {
 		status, err := s.kv.Status(s.t.Context())
@@ -70,7 +70,7 @@ func (s *site) followRunbook(overflows bool) {
 	report, _ := s.check()
 	s.logFree("expired; the check says " + report)
 
-	s.cli(process.App, "kv", "edit", bucket, "--retain-bytes", "1MB")
+	s.cli(process.App, "kv", "edit", bucket, "--retain-bytes", "1MB", "--force")
 	s.cli(process.App, "kv", "del", bucket, "old.>", "--force", "--message", message)
 	last := noise(len(keys), valueBytesMax)
 	wait.Within(s.t, runbookPatience, "a put", func() error {

@@ -134,7 +134,7 @@ func (s *scenario) compact() {
 	s.aged.writeDuring(func(b *aged.Bucket, i int) string { return fmt.Sprint("gone.", i*7919%b.Markers) }, func() {
 		for _, b := range s.aged.buckets {
 			s.cli(operator, "", "kv", "compact", b.Name, "--force") // It keeps markers for 30 minutes.
-			s.cli(operator, "", "kv", "edit", b.Name, "--compact-after", "1s")
+			s.cli(operator, "", "kv", "edit", b.Name, "--compact-after", "1s", "--force")
 		}
 		for _, b := range s.aged.buckets {
 			// Each batch takes a commit, which competes with the applications. Allow for 1,000 markers per second.

@@ -83,7 +83,7 @@ var agedMistakes = map[string]string{
 	"a wrong import":     "cleat kv import BUCKET wrong.json --prune '>' --force --message oops",
 	"a delete by filter": "cleat kv del BUCKET 'once.>' --force --message oops",
 	"a key purge":        "cleat kv purge BUCKET once.a --force --message oops",
-	"a wrong TTL":        "cleat kv edit BUCKET --ttl 1s",
+	"a wrong TTL":        "cleat kv edit BUCKET --ttl 1s --force",
 	"a stream purge":     "",
 	"a deleted bucket":   "cleat kv del BUCKET --force",
 }

@@ -94,6 +94,7 @@ func (v *View) windowAdvice(s *Server, w monitor.HealthWarning) string {
 	case missing > first-bound:
 		action, bound = "shrink the first", first-missing
 	}
-	return fmt.Sprintf("; largest retention windows: %s; a user of its account can %s with `cleat kv edit %s --retain-bytes %d`",
+	return fmt.Sprintf("; largest retention windows: %s; a user of its account can %s with `cleat kv edit %s --retain-bytes %d --force`, "+
+		"which discards its oldest past revisions",
 		strings.Join(largest, ", "), action, cli.Words(BucketOf(groups[0].Stream)), bound)
 }

@@ -46,8 +46,8 @@ func TestRebuildAdvice(t *testing.T) {
 		missing, outdated int64
 		want, unwanted    string
 	}{
-		"half a window suffices":   {"n2", 500, 0, "halve the first with `cleat kv edit b --retain-bytes 500`", "replacing"},
-		"most of one suffices":     {"n2", 900, 0, "shrink the first with `cleat kv edit b --retain-bytes 100`", "replacing"},
+		"half a window suffices":   {"n2", 500, 0, "halve the first with `cleat kv edit b --retain-bytes 500 --force`", "replacing"},
+		"most of one suffices":     {"n2", 900, 0, "shrink the first with `cleat kv edit b --retain-bytes 100 --force`", "replacing"},
 		"only two suffice":         {"n3", 1200, 0, "shrink several", "replacing"},
 		"no window suffices":       {"n2", 1200, 4096, "replacing the server frees the 4", "retain-bytes"},
 		"it has the only replica":  {"n3", 2000, 4096, "lacks space", "replacing"},

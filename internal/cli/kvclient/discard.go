@@ -16,21 +16,23 @@ import (
 // tighter reports whether a limit is lowered. A value of 0 or less is no limit.
 func tighter[T ~int64](old, updated T) bool { return updated > 0 && (old <= 0 || updated < old) }
 
-// Discards describes the data that a bucket would lose with the configuration next, one sentence for each cause.
-func (c Client) Discards(ctx context.Context, bucket string, next *api.StreamConfig) ([]string, error) {
+// Discards describes the data that a bucket would lose with the configuration next, one sentence for each cause. The
+// warnings describe effects that lose nothing.
+func (c Client) Discards(ctx context.Context, bucket string, next *api.StreamConfig) (losses, warnings []string, _ error) {
 	var info api.StreamInfo
 	if err := c.Request(ctx, "STREAM.INFO."+kv.StreamName(bucket), nil, &info); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	losses := append(c.discardedRevisions(ctx, bucket, &info, next), discardedWindow(&info, next)...)
+	losses = append(c.discardedRevisions(ctx, bucket, &info, next), discardedWindow(&info, next)...)
 	if size, limit := info.State.Bytes, uint64(next.MaxBytes); tighter(info.Config.MaxBytes, next.MaxBytes) && size > limit {
-		effect := "so the bucket refuses new keys"
-		if next.Discard == api.DiscardOld {
-			effect = "so it discards the oldest " + cli.Bytes(size-limit)
+		text := fmt.Sprintf("the size limit of %s is below the stored %s, so ", cli.Bytes(limit), cli.Bytes(size))
+		if next.Discard == api.DiscardOld || info.History == nil { // nats-server enforces a new limit under either policy.
+			losses = append(losses, text+"it discards the oldest "+cli.Bytes(size-limit))
+		} else {
+			warnings = append(warnings, text+"the bucket refuses new keys")
 		}
-		losses = append(losses, fmt.Sprintf("the size limit of %s is below the stored %s, %s", cli.Bytes(limit), cli.Bytes(size), effect))
 	}
-	return losses, nil
+	return losses, warnings, nil
 }
 
 func discardedWindow(info *api.StreamInfo, next *api.StreamConfig) (losses []string) {
@@ -70,9 +72,12 @@ func (c Client) discardedRevisions(ctx context.Context, bucket string, info *api
 	if !complete {
 		return []string{fmt.Sprintf("the lower limits may discard up to %s; the keys could not be counted", cli.Plural(int(info.State.Msgs), "revision"))}
 	}
-	var expired, expiring, trimmed, compacted int
+	var expired, expiring, trimmed, compacted, aging int
 	for _, k := range keys {
 		trimmed += max(0, k.revisions-int(next.MaxMsgsPerSubject))
+		if k.deleted || k.permanent {
+			aging += k.revisions - 1
+		}
 		switch {
 		case k.deleted && k.age >= compactAge:
 			compacted += k.revisions - 1
@@ -90,6 +95,7 @@ func (c Client) discardedRevisions(ctx context.Context, bucket string, info *api
 	}
 	add(ttl, expired, "key", "the TTL of %v discards %s immediately", next.MaxAge)
 	add(ttl, expiring, "key", "the TTL of %v discards %s within that time, unless written again", next.MaxAge)
+	add(ttl, aging, "older revision", "the TTL of %v discards up to %s of deleted or permanent keys", next.MaxAge)
 	add(history, trimmed, "older revision", "the history of %d discards %s", next.MaxMsgsPerSubject)
 	add(compacts, compacted, "revision", "compaction after %v discards %s of deleted keys", compactAge)
 	return losses
