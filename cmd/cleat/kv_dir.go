@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,23 +49,43 @@ func (e *excludeFlag) add(cmd *cobra.Command) {
 	cmd.Flags().Var(e, "exclude", "with --dir, leave out what matches this `PATTERN`, as in .gitignore; may be repeated")
 }
 
+// includeFlag is the value of --include.
+type includeFlag []archive.Pattern
+
+func (i *includeFlag) String() string { return "" }
+func (i *includeFlag) Type() string   { return "PATTERN" }
+
+func (i *includeFlag) Set(text string) error {
+	p, err := archive.ParsePattern(text)
+	*i = append(*i, p)
+	return cmp.Or(err, p.Malformed)
+}
+
 // packDir returns the value for put --dir.
-func packDir(ctx context.Context, dir string, exclude excludeFlag, allowEmpty bool) ([]byte, error) {
-	source, err := archive.Read(dir, exclude)
+func (v *valueSource) packDir(ctx context.Context) ([]byte, error) {
+	dir := v.dir
+	source, err := archive.Read(dir, v.exclude)
 	switch {
 	case errors.Is(err, archive.ErrTooLarge):
 		return nil, cli.WithHints(fmt.Errorf("%s: %w", dir, err), splitDirHint)
 	case err != nil:
 		return nil, err
-	case source.Tree.Files() == 0 && !allowEmpty:
+	case source.Tree.Files() == 0 && !v.allowEmpty:
 		return nil, cli.Usagef("%s has no files to store, so hosts would delete all of theirs; pass --allow-empty if you mean that", dir)
 	}
 	ignored, err := source.Ignored(ctx)
+	private, ignored := archive.Unmatched(source.Private, v.include), archive.Unmatched(ignored, v.include)
+	secrets, why := source.OwnerOnly(ignored), "git ignores"
 	if err != nil {
 		note(fmt.Sprintf("warning: cannot tell which files of %s git ignores: %v", dir, err))
+		secrets, why = source.OwnerOnly(private), "git may ignore"
+	}
+	if len(secrets) > 0 {
+		return nil, cli.WithHints(cli.Usagef("%s has %s that %s and only the owner may read", dir, cli.Plural(len(secrets), "file"), why),
+			append(firstLines(secrets), "leave each out with --exclude PATTERN, or give it to every reader of the key with --include PATTERN")...)
 	}
 	const exposed = ", but every reader of the key gets them unless you pass --exclude"
-	noteKeys("warning: these files are private"+exposed, source.Private)
+	noteKeys("warning: these files are private"+exposed, private)
 	noteKeys("warning: git ignores these files"+exposed, ignored)
 	return source.Tree.Pack()
 }

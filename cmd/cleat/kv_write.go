@@ -23,6 +23,7 @@ import (
 type valueSource struct {
 	file, dir  string
 	exclude    excludeFlag
+	include    includeFlag
 	allowEmpty bool
 }
 
@@ -37,7 +38,7 @@ func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo
 	case v.dir != "" && arg != nil:
 		return nil, "", cli.Usagef("give the value as an argument or with --dir, not both")
 	case v.dir != "":
-		value, err = packDir(ctx, v.dir, v.exclude, v.allowEmpty)
+		value, err = v.packDir(ctx)
 		return value, "", err
 	case v.file != "" && arg != nil:
 		return nil, "", cli.Usagef("give the value as an argument or with --file, not both")
@@ -159,8 +160,9 @@ func (k *kvCommand) putCommand() *cobra.Command {
 Without a value, or with "-", the value is read from standard input. That and --file are limited to 64 MiB.
 
 --dir stores a directory as one gzipped tar, for export --dir. It keeps contents, names, empty directories and the
-executable bit, leaves out .git, and refuses symbolic links and special files. It warns of files that other users cannot
-read or that git ignores, because every reader of the key gets them; --exclude leaves them out.
+executable bit, leaves out .git, and refuses symbolic links and special files. Every reader of the key gets every file,
+so it refuses one that git ignores and only its owner may read, until --exclude or --include names it. It warns of other
+files that are private or ignored.
 
 --wait then waits as kv rollout does, but for this value only; with --if-changed, also if the key already had it. It
 exits with 0 once all hosts have applied the value and the key has had no other since. It exits with 1 as soon as a host
@@ -189,6 +191,7 @@ the write.`,
 	v.addFlag(cmd.Flags())
 	cmd.Flags().StringVar(&v.dir, "dir", "", "store a `DIRECTORY` as the value")
 	v.exclude.add(cmd)
+	cmd.Flags().Var(&v.include, "include", "with --dir, accept the private or ignored files that match this `PATTERN`; may be repeated")
 	cmd.Flags().BoolVar(&v.allowEmpty, "allow-empty", false, "with --dir, accept a directory without files")
 	cmd.Flags().BoolVar(&ifChanged, "if-changed", false, "write nothing if the key already has this value")
 	rollout.add(cmd, "wait at most this long until all hosts have applied the value; needs --reports")
@@ -205,6 +208,8 @@ the write.`,
 			return cli.Usagef("--allow-empty requires --dir")
 		case v.exclude != nil && !dir:
 			return cli.Usagef("--exclude requires --dir")
+		case v.include != nil && !dir:
+			return cli.Usagef("--include requires --dir")
 		case dir:
 			return cmp.Or(checkDirFlag(cmd, v.dir, "file"), checkTTL(cmd, args))
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -130,6 +131,18 @@ func cutBracket(text string) (glob, rest string, _ error) {
 		}
 	}
 	return "", "", errors.New(`a [ is not closed within its name: write \[ for the character itself`)
+}
+
+// Unmatched returns the files for which no pattern matches, neither the file itself nor a directory above it.
+func Unmatched(files []string, patterns []Pattern) []string {
+	return slices.DeleteFunc(slices.Clone(files), func(file string) bool {
+		for name := file; name != "."; name = path.Dir(name) {
+			if slices.ContainsFunc(patterns, func(p Pattern) bool { return p.matches(name, name != file) }) {
+				return true
+			}
+		}
+		return false
+	})
 }
 
 func (p Pattern) matches(name string, dir bool) bool {

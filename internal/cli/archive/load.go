@@ -16,7 +16,8 @@ type Source struct {
 	Private []string // the files that other users cannot read
 
 	dir          string
-	repositories []string // the directories below dir that have a .git
+	ownerOnly    map[string]bool // the entries that not even the owner's group can read
+	repositories []string        // the directories below dir that have a .git
 }
 
 // Load returns the tree of Read.
@@ -34,7 +35,7 @@ func Read(dir string, exclude []Pattern) (Source, error) {
 		return Source{}, fmt.Errorf("%s is not a directory", dir)
 	}
 	b, private := builder{tree: Tree{}}, map[string]bool{}
-	s := Source{Tree: b.tree, dir: dir}
+	s := Source{Tree: b.tree, dir: dir, ownerOnly: map[string]bool{}}
 	err := Walk(dir, func(name string, info fs.FileInfo) error {
 		local, kind := filepath.Join(dir, name), KindOf(info.Mode())
 		switch {
@@ -52,6 +53,11 @@ func Read(dir string, exclude []Pattern) (Source, error) {
 		case kind == "":
 			return fmt.Errorf("%s is a special file: only regular files and directories can be stored", local)
 		}
+		shared := fs.FileMode(0o044)
+		if kind == Directory {
+			shared = 0o011
+		}
+		s.ownerOnly[name] = s.ownerOnly[path.Dir(name)] || info.Mode()&shared == 0
 		if kind == Directory {
 			private[name] = private[path.Dir(name)] || info.Mode()&0o001 == 0
 		} else if private[path.Dir(name)] || info.Mode()&0o004 == 0 {
@@ -65,6 +71,11 @@ func Read(dir string, exclude []Pattern) (Source, error) {
 		return b.add(name, kind, f)
 	})
 	return s, err
+}
+
+// OwnerOnly returns those of the named files that only their owner can read.
+func (s Source) OwnerOnly(names []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !s.ownerOnly[name] })
 }
 
 // linkError refuses a symbolic link. Kubernetes mounts a volume as links into ..data, and those cannot be replaced.
