@@ -50,8 +50,8 @@ of --file implies, and otherwise YAML. Only YAML, JSON and CSV can hold binary v
 use --format raw (the value of one key), --nested, --env-names or --template.
 
 --dir unpacks a directory that put --dir has stored, and replaces the old tree in one step. The files get the owner,
-group and permissions of the directory, which is private (0700) unless you create it first. It must not be a mount
-point or contain other files, so a container mounts its parent. A service that watches the old tree is not notified.
+group and permissions of the directory, which is private (0700) unless you create it first. It is refused if it
+is a mount point, if a container mounts it, or if it has other files. A service that watches the old tree is not notified.
 
 With --in-place the directory stays, so it may be mounted, watched, or contain other files. Each changed file is renamed
 into place, which is not atomic across files, and files that the export wrote are deleted when they leave the archive.
@@ -60,6 +60,9 @@ of its directory. --check gets a copy of the directory as it will be. The export
 
 A template is a Go text/template, in which . maps keys to values and a missing key is an error. Its functions are
 key NAME, keyOr NAME DEFAULT, tree PREFIX, children PREFIX, fromJSON, quote and shellQuote.
+
+An existing file stays as it is if no key or delete marker matches, or if it would lose a setting whose key the user may
+no longer read. --allow-empty overrides both.
 
 With --watch or --check, an atomic rename replaces the file. Otherwise it keeps its inode, so a reader that already
 has it open sees it change; --check true avoids that.
@@ -78,9 +81,9 @@ While the earlier version fails too, the new one gets a brief try every minute o
 keeps trying for ten minutes. A newer revision is installed immediately. Set --exec-timeout, and do not use --revert with
 a lock for rolling restarts, which a failure would release to the next host.
 
-With --in-place or --revert, an edit or deletion on the host stays until the key is written or the export restarts. Before
-the export replaces content that it did not write, it keeps a private copy and logs where. Any other export with --watch
-overwrites an edit within a minute, without a copy.
+With --in-place or --revert, an edit or deletion on the host stays until the key is written or the export restarts. Any
+other export with --watch overwrites it within a minute. With --watch or --in-place, the export keeps a private copy of
+any content that it replaces and did not write, and logs where.
 
 With --report it records in another bucket what this host has applied, for kv rollout. That needs write access to the
 keys HOST.> there.`,
@@ -117,7 +120,7 @@ keys HOST.> there.`,
 	f.StringVar(&o.checkSuffix, "check-suffix", "", "end the unchecked file's name with `SUFFIX`, such as .tmp, so that a pattern like *.yml does not match it")
 	f.Var(cli.NewDuration(&o.checkTimeout, 30*time.Second), "check-timeout", "stop the --check command after this long, which counts as a failure")
 	f.BoolVar(&o.watching, "watch", false, "keep the file current until interrupted")
-	f.BoolVar(&o.renderer.AllowEmpty, "allow-empty", false, "replace the file even if its keys or its shape are missing")
+	f.BoolVar(&o.renderer.AllowEmpty, "allow-empty", false, "replace the file even if its keys or its shape are missing or unreadable")
 	o.exec.addFlags(cmd, "with --watch, run this shell `COMMAND` after each replacement of the file")
 	addDebounceFlag(cmd, &o.debounce, "--watch")
 	addAtFlag(cmd, &o.at, "watch", "report")

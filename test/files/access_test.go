@@ -73,3 +73,36 @@ func TestExportThroughLostAccessAndANewPassword(t *testing.T) {
 		t.Errorf("the versions of the file were\n%s", h.read("seen"))
 	}
 }
+
+// A file with variable names does not reveal its keys, and a copy of it has no record of them either.
+func TestRestartedWatchKeepsHiddenVariables(t *testing.T) {
+	t.Parallel()
+	const narrow = `keys: "db.>"`
+	s := process.New(t, `authorization { users: [{user: admin, password: pw},
+		{user: host, password: pw, kv: [{bucket: B, `+narrow+`, allow: [read]}]}] }`)
+	h := host{t, s.Dir}
+	command, err := process.Command()
+	h.check(err)
+	cleat := func(user, args string) *exec.Cmd {
+		cmd := exec.Command(command[0], strings.Fields(args+" --no-context --timeout 20s --password pw --user "+user+" -s "+s.URL())...)
+		cmd.Dir = h.dir
+		return cmd
+	}
+	for _, args := range []string{"add B", "put B db.host v1", "put B tls.mode required", "export B --env-names --file own.env", "put B db.host v2"} {
+		h.run(cleat("admin", "kv "+args))
+	}
+	h.write("copy.env", h.read("own.env"))
+	files := []string{"own.env", "copy.env"}
+	for _, file := range files {
+		watch := process.Background(t, cleat("host", "kv export B --env-names --watch --file "+file))
+		watch.AwaitLog(t, "keeping "+file+" unchanged")
+	}
+	h.write("server.conf", strings.Replace(h.read("server.conf"), narrow, `keys: ">"`, 1))
+	h.check(s.Signal(syscall.SIGHUP))
+	for _, file := range files {
+		h.await(file, "v2")
+		if !strings.Contains(h.read(file), "required") {
+			t.Errorf("%s has\n%s", file, h.read(file))
+		}
+	}
+}

@@ -86,7 +86,10 @@ func (h *Host) Watch(ctx context.Context, source *export.Source, debounce time.D
 
 // resume returns a machine that continues where an earlier watch has ended.
 func (h *Host) resume(rewrite string) *machine {
-	h.File.KeepCopies = h.Revert
+	h.File.KeepCopies = true
+	if !h.Revert { // A revert needs the state directory anyway.
+		h.File.Memo = new(export.Memo)
+	}
 	h.File.Complete()
 	t := h.File.LoadTrial()
 	if !h.ReportOutput { // The flag may have been dropped because the output has a secret.

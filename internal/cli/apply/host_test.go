@@ -148,6 +148,9 @@ func TestOnlyAPlainExportRepairsAnEdit(t *testing.T) {
 		r.write("live/a", "hotfix")
 		r.pass(time.Minute)
 		r.has(map[bool]string{true: "hotfix", false: "v1"}[r.File.InPlace])
+		if !r.File.InPlace && (len(r.copies) != 1 || read(r.copies[0]) != "hotfix") {
+			r.t.Errorf("the copies are %q", r.copies)
+		}
 	})
 }
 

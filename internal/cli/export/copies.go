@@ -79,16 +79,27 @@ func (f File) newCopier(s state) copier {
 	return c
 }
 
+// hostFile is a file or a link that may need a copy.
+type hostFile struct {
+	content stream
+	sum     [sha256.Size]byte
+	link    bool
+}
+
+func hostFileOf(e archive.Entry) hostFile {
+	return hostFile{bytesOf(e.Data), sha256.Sum256(e.Data), e.Kind == symlink}
+}
+
 // keep stores a private copy durably, and logs where. Equal content gets the same name, so retries displace nothing.
-func (c copier) keep(kind copyKind, name string, e archive.Entry) error {
-	stored := fmt.Sprintf("%s-%.8x", seriesOf(kind, name), sha256.Sum256(e.Data))
-	if err := c.state.write(stored, e.Data); err != nil {
+func (c copier) keep(kind copyKind, name string, file hostFile) error {
+	stored := fmt.Sprintf("%s-%.8x", seriesOf(kind, name), file.sum)
+	if err := c.state.writeFrom(stored, file.content); err != nil {
 		return fmt.Errorf("%w: %w", errNoCopy, err)
 	}
 	_ = c.state.Chtimes(stored, time.Time{}, time.Now()) // The file system's own clock may be too coarse to order them.
 	c.made[stored] = true
 	what := "the host's content of"
-	if e.Kind == symlink {
+	if file.link {
 		what = "the target path of the host's link"
 	}
 	c.warn(fmt.Errorf("%s %s is kept in %s", what, filepath.Join(c.dir, name), filepath.Join(c.state.Name(), stored)))

@@ -82,7 +82,7 @@ func TestCopiesOfManyFilesAreBounded(t *testing.T) {
 			c := s.newCopier(st)
 			c.limits.total, c.limits.bytes = 2, 5
 			for text := range strings.FieldsSeq(step.texts) {
-				s.must(c.keep(edited, strings.Repeat("длинное/", 40)+text, archive.Entry{Data: []byte(text)}))
+				s.must(c.keep(edited, strings.Repeat("длинное/", 40)+text, hostFileOf(archive.Entry{Data: []byte(text)})))
 			}
 			c.prune()
 			return nil

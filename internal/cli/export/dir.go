@@ -61,6 +61,9 @@ func (f File) replaceTree(tree archive.Tree) (changed bool, err error) {
 	if err != nil || root != nil && holds(d.live, tree) {
 		return false, err
 	}
+	if err := d.refuseMounted(); err != nil {
+		return false, err
+	}
 	defer func() { _ = os.RemoveAll(d.candidate) }() // The next export reports a failure.
 	if err := d.prepare(tree, root); err != nil {
 		return false, err
@@ -136,6 +139,14 @@ func (d directory) inspect() (root fs.FileInfo, names []string, err error) {
 
 func mountError(path string) error {
 	return fmt.Errorf("%w: pass --in-place, export to a directory below %s, or mount its parent instead", errMountPoint, path)
+}
+
+// refuseMounted returns an error if a mount would keep the old tree, which the export then empties.
+func (d directory) refuseMounted() error {
+	if where := mountedElsewhere(d.live); where != "" {
+		return fmt.Errorf("%w, or a part of it, at %s: pass --in-place, or mount the parent of %s instead", errMounted, where, d.Path)
+	}
+	return nil
 }
 
 // written returns the sorted names that exports may delete. An export with InPlace keeps them inside the directory, and
@@ -228,6 +239,9 @@ func (d directory) install(tree archive.Tree) error {
 	if err != nil {
 		return err
 	}
+	if err := d.refuseMounted(); err != nil {
+		return err
+	}
 	if len(old) > 0 {
 		if err := d.preserveTree(tree); err != nil {
 			return err
@@ -235,10 +249,6 @@ func (d directory) install(tree archive.Tree) error {
 	}
 	if err := d.record(append(tree.Names(), old...)); err != nil { // A crash may leave either tree.
 		return err
-	}
-	if where := mountedElsewhere(d.live); where != "" {
-		d.warn(fmt.Errorf("%s is also mounted at %s, which keeps the old directory and becomes empty: "+
-			"pass --in-place and mount it again, or mount its parent instead", d.Path, where))
 	}
 	if len(old) == 0 {
 		err = syscall.Rename(d.candidate, d.live) // Unlike os.Rename, it replaces an empty directory.

@@ -14,6 +14,7 @@ var (
 	errNoKey       = errors.New("key not found")
 	errForeign     = errors.New("the directory has files that the export did not write")
 	errMountPoint  = errors.New("a mount point cannot be replaced")
+	errMounted     = errors.New("an exchange would cut off a container that mounts the directory")
 	errNoExchange  = errors.New("the file system cannot exchange two directories in one step")
 	errInTheWay    = errors.New("the archive has a file in place of a directory that contains other files")
 	errInnerMount  = errors.New("a mount point inside the directory cannot be changed")
@@ -25,8 +26,8 @@ var (
 	errReserved    = errors.New("the archive contains " + innerState + ", where --in-place keeps its state")
 )
 
-// refusals are the errors of Replace that another content may avoid.
-var refusals = []error{errInTheWay, errInnerMount, errReserved, errDirLink, errInnerExport, errNoCopy}
+// refusals are the errors of Replace that another content, or a later try, may avoid.
+var refusals = []error{errInTheWay, errInnerMount, errReserved, errDirLink, errInnerExport, errNoCopy, errMounted}
 
 // checkError is the failure of File.Check.
 type checkError struct{ cause error }
@@ -55,7 +56,7 @@ func Reason(err error) string {
 	if errors.Is(err, errIncomplete) || natskv.Recoverable(err) {
 		return ""
 	}
-	for _, known := range []error{errForeign, errMountPoint, errNoExchange} {
+	for _, known := range []error{errForeign, errMountPoint, errMounted, errNoExchange} {
 		if errors.Is(err, known) {
 			return known.Error() + "; see --in-place"
 		}

@@ -234,7 +234,7 @@ func (m merger) stage(p plan) (err error) {
 		case symlink:
 			err = m.root.Symlink(string(e.Data), stagedName(i))
 		case archive.File, archive.Executable:
-			err = createSynced(m.root, stagedName(i), e.Data)
+			err = createSynced(m.root, stagedName(i), bytesOf(e.Data))
 		}
 		if err != nil {
 			return writeError(filepath.Join(m.Path, name), err)

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -22,6 +23,7 @@ type Keeper struct {
 	File     File
 
 	following    bool // a state has been accepted
+	restricted   bool // the user could not read all keys at the start; a state may be older than a wider grant
 	last         version
 	absences     map[string]kvclient.Absence // of the missing keys that matter
 	shapeAbsence map[string]kvclient.Absence // see Renderer.NoteLostShape
@@ -63,6 +65,9 @@ func (k *Keeper) Render(ctx context.Context, s *kvclient.State) (*Content, error
 		return nil, err
 	}
 	if err := k.refusal(s, e); err != nil {
+		return nil, err
+	}
+	if err := k.examineFirst(ctx, s, e, c); err != nil {
 		return nil, err
 	}
 	c.NoteMissing(s.Keys, missing, k.absences)
@@ -160,6 +165,22 @@ func (k *Keeper) examineMissing(ctx context.Context, s *kvclient.State, e *evide
 	return nil
 }
 
+// examineFirst refuses a first state that lacks settings of the existing file, if the user's grants may be the cause and
+// the file does not reveal their keys.
+func (k *Keeper) examineFirst(ctx context.Context, s *kvclient.State, e *evidence, c *Content) error {
+	if k.following || !e.guarded || k.Renderer.Format == Raw {
+		return nil
+	}
+	if !k.restricted {
+		all, err := s.Lookup.Client.ReadsAll(ctx, s.Lookup.Bucket, k.Renderer.Filter)
+		if all || err != nil {
+			return err
+		}
+		k.restricted = true
+	}
+	return k.refuseUntraced(ctx, s.Lookup, c, s.Keys, k.absences)
+}
+
 // refusal words the verdict. It returns nil if the file follows the bucket.
 func (k *Keeper) refusal(s *kvclient.State, e *evidence) error {
 	r, since := k.Renderer, ""
@@ -168,12 +189,12 @@ func (k *Keeper) refusal(s *kvclient.State, e *evidence) error {
 	}
 	switch e.verdict() {
 	case keepHidden:
-		return held("the user may no longer read key %s", s.Hidden)
+		return hiddenError(s.Hidden)
 	case keepEmpty: // The usual cause is a wrong name, or a host that starts before the first put. --allow-empty is no remedy.
 		if !subject.HasWildcard(r.Filter) {
 			return heldError{fmt.Errorf("no key matches %s%s: check its name, or write it with cleat kv put", r.Filter, since)}
 		}
-		return heldError{fmt.Errorf("no key matches %s%s: check the filter, or write the keys (--allow-empty would empty the file)", r.Filter, since)}
+		return unmatchedError(r.Filter + since)
 	case keepShapeless:
 		shape := cmp.Or(k.last.enclosing, k.last.shapes.Covering(r.Filter), keyfile.Join(r.Prefix, keyfile.ShapeKey))
 		return held("the shape %s has vanished%s: import the file again with --nested", shape, since)
@@ -185,6 +206,19 @@ func (k *Keeper) refusal(s *kvclient.State, e *evidence) error {
 	default:
 		return nil
 	}
+}
+
+// RefuseUnmatched returns an error if c would replace the file's content. It is for a single export whose filter matches
+// neither a key nor a marker.
+func (k *Keeper) RefuseUnmatched(c *Content) error {
+	if k.Renderer.AllowEmpty || !k.File.Differs(c) {
+		return nil
+	}
+	return &cli.Error{Code: cli.ExitNotFound, Err: unmatchedError(k.Renderer.Filter)}
+}
+
+func unmatchedError(what string) error {
+	return heldError{fmt.Errorf("no key matches %s: check the filter, or write the keys (--allow-empty would empty the file)", what)}
 }
 
 // sectionDropped reports whether the enclosing shape still exists, but no longer describes the file. That is the result

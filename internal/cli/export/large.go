@@ -101,6 +101,34 @@ func (f File) holds(c *Content) bool {
 	return same
 }
 
+// stream writes a content, which need not fit in memory. It can be called repeatedly.
+type stream func(io.Writer) error
+
+func bytesOf(data []byte) stream {
+	return func(w io.Writer) error {
+		_, err := w.Write(data)
+		return err
+	}
+}
+
+func contentOf(open func(string) (*os.File, error), path string) stream {
+	return func(w io.Writer) error {
+		file, err := open(path)
+		if err != nil {
+			return err
+		}
+		defer file.Close()
+		_, err = io.Copy(w, file)
+		return err
+	}
+}
+
+func (s stream) sum() ([sha256.Size]byte, error) {
+	sum := sha256.New()
+	err := s(sum)
+	return [sha256.Size]byte(sum.Sum(nil)), err
+}
+
 // writeBuffered calls write with a buffer in front of w.
 func writeBuffered(w io.Writer, write func(io.Writer) error) error {
 	b := bufio.NewWriterSize(w, 64<<10)

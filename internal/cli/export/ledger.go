@@ -2,6 +2,7 @@ package export
 
 import (
 	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -30,8 +31,23 @@ func ledgerOf(tree archive.Tree) ledger {
 }
 
 // wrote reports whether an export has written this content under this name.
-func (l ledger) wrote(name string, e archive.Entry) bool {
-	return e.Kind != symlink && l[name] == ledgerEntry{Sum: sha256.Sum256(e.Data)}
+func (l ledger) wrote(name string, file hostFile) bool {
+	return !file.link && l[name] == ledgerEntry{Sum: file.sum}
+}
+
+// Memo stands in for the ledger of a single file that has no state directory. A service that loads every name beside
+// the file may fail on that directory, so it appears only when there is a copy to keep. The checksum is also in sumMark,
+// for the next process.
+type Memo struct{ sum string }
+
+const sumMark = "user.cleat.sum"
+
+// lastSum returns the checksum, in hexadecimal, of the content that a watch has last given a single file, or "".
+func (f File) lastSum() string {
+	if f.Memo != nil && f.Memo.sum != "" {
+		return f.Memo.sum
+	}
+	return readMark(f.Path, sumMark)
 }
 
 // after returns the ledger that follows a change in place. written has the export's names before that change.
@@ -67,33 +83,49 @@ func (f File) recordContent(c *Content) error {
 	if !f.KeepCopies {
 		return nil
 	}
-	tree := c.Tree
-	if tree == nil {
-		tree = archive.Tree{filepath.Base(f.Path): {Kind: archive.File, Data: c.Data}}
+	l := ledgerOf(c.Tree)
+	store := func(s state) error { return s.storeLedger(l) }
+	if c.Tree != nil {
+		return f.ExplainAccess(f.withState(createState, store))
 	}
-	return f.ExplainAccess(f.withState(createState, func(s state) error { return s.storeLedger(ledgerOf(tree)) }))
+	sum := c.Sum()
+	l[filepath.Base(f.Path)] = ledgerEntry{Sum: sum}
+	text := hex.EncodeToString(sum[:])
+	if text != readMark(f.Path, sumMark) {
+		setMark(f.Path, sumMark, text)
+	}
+	if f.Memo == nil {
+		return f.ExplainAccess(f.withState(createState, store))
+	}
+	f.Memo.sum = text
+	if path, _, err := f.statePaths(); err != nil || !(File{Path: path}).exists() {
+		return nil
+	}
+	return f.ExplainAccess(f.withState(openState, store))
 }
 
-// preserveFile copies a single file that is about to be replaced or deleted, unless an export has written it.
+// preserveFile copies a single file that is about to be replaced or deleted, unless an export has written it, or it is
+// empty.
 func (f File) preserveFile() error {
 	if !f.KeepCopies {
 		return nil
 	}
-	data, err := f.read()
+	sum, err := stream(f.copyTo).sum()
 	if err != nil {
 		return unreadable(f.Path, err)
 	}
+	last := f.lastSum()
+	if last == hex.EncodeToString(sum[:]) || sum == sha256.Sum256(nil) {
+		return nil
+	}
 	return f.withState(createState, func(s state) error {
-		c, known := f.newCopier(s), s.ledger()
-		defer c.prune()
-		switch name, e := filepath.Base(f.Path), (archive.Entry{Kind: archive.File, Data: data}); {
-		case known.wrote(name, e):
+		name, file, known := filepath.Base(f.Path), hostFile{content: f.copyTo, sum: sum}, s.ledger()
+		if known.wrote(name, file) {
 			return nil
-		case len(known) == 0:
-			return c.keep(original, name, e)
-		default:
-			return c.keep(edited, name, e)
 		}
+		c := f.newCopier(s)
+		defer c.prune()
+		return c.keep(kindOfCopy(len(known) > 0 || last != ""), name, file)
 	})
 }
 
@@ -117,18 +149,29 @@ func (c copier) preserve(s survey, displaced, written []string) error {
 		if info == nil || info.IsDir() || kindOf(info) == "" {
 			continue
 		}
-		switch e, err := s.read(name); {
+		switch file, err := s.hostFile(name); {
 		case err != nil:
 			if err := unreadable(s.path(name), err); err != nil {
 				return err
 			}
-		case !known.wrote(name, e.Entry):
-			if err := c.keep(kindOfCopy(has(written, name) && !known[name].Adopted), name, e.Entry); err != nil {
+		case !known.wrote(name, file):
+			if err := c.keep(kindOfCopy(has(written, name) && !known[name].Adopted), name, file); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// hostFile examines a file or a link that was found.
+func (s survey) hostFile(name string) (hostFile, error) {
+	if kindOf(s.found[name]) == symlink {
+		e, err := s.read(name)
+		return hostFileOf(e.Entry), err
+	}
+	content := contentOf(s.root.Open, name)
+	sum, err := content.sum()
+	return hostFile{content: content, sum: sum}, err
 }
 
 func kindOfCopy(exported bool) copyKind {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -16,7 +17,17 @@ func isMountPoint(path string) bool {
 }
 
 // mount is a line of /proc/PID/mountinfo: the directory root of a device's file system is visible at point.
-type mount struct{ device, root, point string }
+type mount struct{ id, parent, device, root, point string }
+
+// coversItself reports whether a mount hides its own source, as one for systemd's ReadWritePaths= does. Its process
+// follows an exchange, because the mount moves away with the old directory. Equal paths do not suffice, because a
+// container has another file system underneath.
+func (m mount) coversItself(table []mount) bool {
+	return slices.ContainsFunc(table, func(parent mount) bool {
+		rest, ok := below(parent.point, m.point)
+		return ok && parent.id == m.parent && parent.id != m.id && parent.device == m.device && filepath.Join(parent.root, rest) == m.root
+	})
+}
 
 var unescapeMount = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 
@@ -25,14 +36,14 @@ func mountsOf(process string) (mounts []mount) {
 	table, _ := os.ReadFile(filepath.Join(process, "mountinfo"))
 	for line := range strings.Lines(string(table)) {
 		if f := strings.Split(line, " "); len(f) > 4 {
-			mounts = append(mounts, mount{f[2], unescapeMount.Replace(f[3]), unescapeMount.Replace(f[4])})
+			mounts = append(mounts, mount{f[0], f[1], f[2], unescapeMount.Replace(f[3]), unescapeMount.Replace(f[4])})
 		}
 	}
 	return mounts
 }
 
 // mountedElsewhere describes a mount of dir, or of anything below it, in a process that this one can see. It returns ""
-// if there is none.
+// if there is none, apart from mounts that cover themselves.
 func mountedElsewhere(dir string) string {
 	var home mount
 	var source string // the path of dir in its file system
@@ -50,8 +61,10 @@ func mountedElsewhere(dir string) string {
 			}
 			seen[namespace] = true
 		}
-		for _, m := range mountsOf(process) {
-			if _, ok := below(source, m.root); ok && m.device == home.device && !strings.HasSuffix(m.root, "//deleted") {
+		table := mountsOf(process)
+		for _, m := range table {
+			_, ok := below(source, m.root)
+			if ok && m.device == home.device && !strings.HasSuffix(m.root, "//deleted") && !m.coversItself(table) {
 				return fmt.Sprintf("%q in process %s", m.point, filepath.Base(process))
 			}
 		}

@@ -35,7 +35,7 @@ type Renderer struct {
 	EnvNames   bool
 	Dir        bool // the Raw value is the archive of a directory
 	AllowEmpty bool // a missing Raw key is an empty file, and a Keeper holds nothing back
-	Streams    bool // a large file gets no Content.Data; not for File.KeepCopies or a fallback, which store that
+	Streams    bool // a large file gets no Content.Data; not for a fallback, which stores that
 }
 
 // Content is a rendered file.
@@ -46,6 +46,7 @@ type Content struct {
 	Shaped    bool     // a shape gave it its structure
 	Enclosing string   // the key of that shape, if the file is a section of it
 	Whole     bool     // it has every key that a shape names, except deleted ones
+	Sources   string   // the compressed names of its keys, if the file does not reveal them; "" if they are too many
 	Omitted   []string // the quoted keys that a flat format cannot hold
 	Warnings  []Warning
 
@@ -146,7 +147,7 @@ func (r *Renderer) NoteLostShape(ctx context.Context, c *Content, q kvclient.Loo
 // Render returns the file for a bucket's keys.
 func (r *Renderer) Render(all keyfile.Keys) (c *Content, err error) {
 	keys := r.selected(all)
-	c = &Content{Keys: len(keys), Shaped: r.shaped(keys)}
+	c = &Content{Keys: len(keys), Shaped: r.shaped(keys), Sources: r.sources(keys)}
 	switch {
 	case r.Template != nil:
 		err = r.fill(c, func(w io.Writer) error { return r.Template.execute(w, keys) })

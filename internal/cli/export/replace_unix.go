@@ -73,9 +73,7 @@ func copyAccess(f *os.File, path string, info os.FileInfo) error {
 
 // setMark ignores errors, because some file systems have no extended attributes.
 func setMark(path, mark, value string) {
-	if value != "" {
-		_ = unix.Setxattr(path, mark, []byte(value), 0)
-	} else {
+	if value == "" || unix.Setxattr(path, mark, []byte(value), 0) != nil { // An outdated value must not stay.
 		_ = unix.Removexattr(path, mark)
 	}
 }

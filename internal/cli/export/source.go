@@ -95,7 +95,7 @@ func (s *Source) Watch(ctx context.Context, file File, debounce time.Duration, d
 		defer restart(nil)
 		r, keeper := s.Renderer, Keeper{Renderer: s.Renderer, File: file}
 		watch := &kvclient.Follower{Client: s.Client, Bucket: s.Bucket, Filter: filter, Section: r.Filter, Debounce: debounce,
-			AcceptHidden: r.AllowEmpty, Expected: keeper.ExistingKeys(), Notify: s.Notify}
+			AcceptHidden: r.AllowEmpty, Expected: keeper.FormerKeys(), Notify: s.Notify}
 		searching := true
 		return watch.OnState(ctx, func(state *kvclient.State) (err error) {
 			// The file may be imported after the watch has started. Only a nested export pays for a search at every change.

@@ -81,9 +81,11 @@ func createState(path string) (state, error) {
 }
 
 // write replaces a file durably.
-func (s state) write(name string, data []byte) error {
+func (s state) write(name string, data []byte) error { return s.writeFrom(name, bytesOf(data)) }
+
+func (s state) writeFrom(name string, content stream) error {
 	temporary := name + "-new"
-	err := createSynced(s.Root, temporary, data)
+	err := createSynced(s.Root, temporary, content)
 	if err == nil {
 		err = s.Rename(temporary, name)
 	}
@@ -156,7 +158,7 @@ func encodeNames(names []string) []byte {
 }
 
 // createSynced writes a private file in a new inode.
-func createSynced(root *os.Root, name string, data []byte) error {
+func createSynced(root *os.Root, name string, content stream) error {
 	if err := ignoreMissing(root.Remove(name)); err != nil {
 		return err
 	}
@@ -164,8 +166,7 @@ func createSynced(root *os.Root, name string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
-	return cmp.Or(err, f.Sync(), f.Close())
+	return cmp.Or(content(f), f.Sync(), f.Close())
 }
 
 // syncIn makes the entries of a directory durable, where the system can.

@@ -14,11 +14,15 @@ import (
 	template "github.com/DataDog/datadog-agent/pkg/template/text"
 
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
+	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
 // Template is a text/template over keys. Its functions reach nothing else.
-type Template struct{ parsed *template.Template }
+type Template struct {
+	parsed   *template.Template
+	optional optionalKeys
+}
 
 // ParseTemplate parses the content of a template file.
 func ParseTemplate(name string, data []byte) (*Template, error) {
@@ -30,7 +34,23 @@ func ParseTemplate(name string, data []byte) (*Template, error) {
 		return nil, fmt.Errorf("template %s is empty", name)
 	}
 	parsed, err := template.New(name).Funcs(values(nil).functions()).Parse(text)
-	return &Template{parsed}, err
+	if err != nil {
+		return nil, err
+	}
+	t := &Template{parsed: parsed}
+	for _, part := range parsed.Templates() {
+		if part.Tree != nil {
+			t.optional.walk(part.Root, part.Name() == name)
+		}
+	}
+	slices.Sort(t.optional)
+	t.optional = slices.Compact(t.optional)
+	return t, nil
+}
+
+// mayOmit reports whether the absence of a key can change the text without an error. name lacks the export's prefix.
+func (t *Template) mayOmit(name string) bool {
+	return slices.ContainsFunc(t.optional, func(filter string) bool { return subject.Match(filter, name) })
 }
 
 func (t *Template) execute(w io.Writer, keys keyfile.Keys) error {

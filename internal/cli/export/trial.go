@@ -174,7 +174,7 @@ func (f File) saveFile(accepted *Content) (*Content, error) {
 		return nil, ignoreMissing(err)
 	}
 	return &Content{Data: data, Shaped: readMark(f.Path, shapedMark) != "", Whole: readMark(f.Path, wholeMark) != "",
-		Enclosing: readMark(f.Path, enclosingMark)}, nil
+		Enclosing: readMark(f.Path, enclosingMark), Sources: readMark(f.Path, sourcesMark)}, nil
 }
 
 // saveDirectory adds the other files that the next tree replaces, and at first also the export's own.

@@ -18,7 +18,7 @@ func (f File) upgradeFallback(s state, saved *savedContent) error {
 	defer c.prune()
 	fromDisk := saved.Fallback.Revision == 0 // Otherwise the export's own files are those of an accepted version.
 	if saved.File != nil && fromDisk {
-		if err := c.keep(original, filepath.Base(f.Path), archive.Entry{Kind: archive.File, Data: saved.File.Data}); err != nil {
+		if err := c.keep(original, filepath.Base(f.Path), hostFileOf(archive.Entry{Kind: archive.File, Data: saved.File.Data})); err != nil {
 			return err
 		}
 	}
@@ -27,7 +27,7 @@ func (f File) upgradeFallback(s state, saved *savedContent) error {
 		if e.Kind == archive.Directory || exported && !fromDisk {
 			continue
 		}
-		if err := c.keep(kindOfCopy(exported), name, e.Entry); err != nil {
+		if err := c.keep(kindOfCopy(exported), name, hostFileOf(e.Entry)); err != nil {
 			return err
 		}
 	}

@@ -93,6 +93,16 @@ func (f *FileImport) Plan(ctx context.Context) (*Import, error) {
 	return plan, nil
 }
 
+// Empties reports whether a plan deletes keys although the file has none, as after a failed export.
+func (f *FileImport) Empties(plan *Import) bool {
+	for key := range f.File.Keys { // order: any one decides
+		if !keyfile.IsShapeKey(key) {
+			return false
+		}
+	}
+	return slices.ContainsFunc(plan.Changes, func(c Change) bool { return c.After == nil })
+}
+
 // leftovers returns the keys that the import neither writes nor prunes, apart from the state of locks and leases.
 func (f *FileImport) leftovers(entries map[string]jetstream.KeyValueEntry) keyfile.Keys {
 	keys := Values(entries)
