@@ -95,7 +95,8 @@ func openFleet(dir string) error {
 		}
 	}
 	if n > 1 {
-		fleet, err = process.OpenCluster(dir, n, defaults, nil)
+		c, err := process.StartIn(dir, process.Options{Servers: n, Profile: process.Bare, Extra: defaults, DefaultReplicas: true})
+		fleet = c.Servers
 		return err
 	}
 	s, err := process.Open(dir, defaults)

@@ -204,7 +204,7 @@ var unlike = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|\b\d{15,}\b|"(bytes|ac
 	`|,?"pinned_ts":"[^"]*"|"_nats.ver":"[^"]*",?|(Nats-Stream-Identity|Nats-Time-Stamp):\[[^]]*\]|"duplicate": ?`)
 
 // historyFields matches the fields that cleat adds for backups and copies: a stream's history, and the rules by which it ends keys.
-var historyFields = regexp.MustCompile(`,"cleat_(history|position|origin|applied|rules)":\{(\{[^{}]*\}|[^{}])*\}|,"cleat_key_end_from":\d+`)
+var historyFields = regexp.MustCompile(`,"cleat_(history|position|origin|applied|rules)":\{(\{[^{}]*\}|[^{}])*\}|,"cleat_key_end_from":\d+|,"cleat_(short_ttls|raises_replicas)":true`)
 
 var state = regexp.MustCompile(`"state":\{[^{}]*\},?`)
 

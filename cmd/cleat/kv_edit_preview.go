@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
@@ -23,7 +24,8 @@ type editRecord struct {
 
 func (r *clientRun) previewEdit(ctx context.Context, bucket string, old, next *api.StreamConfig) (*editRecord, error) {
 	losses, warnings, err := r.Discards(ctx, bucket, next)
-	return &editRecord{Bucket: bucket, Changes: append([]api.SettingChange{}, api.ConfigChanges(old, next)...),
+	changes := slices.DeleteFunc(api.ConfigChanges(old, next), func(c api.SettingChange) bool { return c.Name == api.MetadataReplicasAsked })
+	return &editRecord{Bucket: bucket, Changes: append([]api.SettingChange{}, changes...),
 		Warnings: append([]string{}, append(losses, warnings...)...), discards: len(losses) > 0}, err
 }
 

@@ -20,7 +20,7 @@ func usageText(exe string) string {
 // asNATS takes the defaults away that this name does not have.
 var asNATS = strings.NewReplacer(`; without a
                                      configuration file and without authentication: 127.0.0.1)`, ")",
-	" (default without a configuration file: 8222)", "", " (default without a configuration file)", "")
+	" (default without a configuration file: 127.0.0.1:8222)", "", " (default without a configuration file)", "")
 
 const usage = `
 Usage: EXE [options]
@@ -31,7 +31,7 @@ Server:
     -p, --port <port>                Listen for clients on this port (default: 4222; -1: any free port)
     -n, --name, --server_name <name> Name of this server
     -P, --pid <file>                 Write the process id to this file
-    -m, --http_port <port>           Monitoring over HTTP (default without a configuration file: 8222)
+    -m, --http_port <port>           Monitoring over HTTP (default without a configuration file: 127.0.0.1:8222)
     -ms, --https_port <port>         Monitoring over HTTPS
         --console=<true|false>       Serve the web console at /console/ to everyone who can reach the monitoring
                                      port (true), or disable it (false)
@@ -86,7 +86,8 @@ Cluster:
         --cluster_name <name>        Name of the cluster
         --no_advertise               Do not advertise other servers to clients
         --cluster_advertise <string> Address to advertise to other servers
-        --min_replicas <n>           Give new buckets and streams at least this many replicas (default: 1)
+        --min_replicas <n>           Give new buckets and streams at least this many replicas; 1 turns off
+                                     the default of three for buckets
         --replace_after <time>       Rebuild the replicas of a lost server after this time (default: 10m; 0: never)
         --transfer_rate <size>       Limit snapshot transfers to this many bytes per second (default: 50M; 0: unlimited)
         --trust-local-data           Serve without the cluster's confirmation that the data is current (may be stale)

@@ -44,6 +44,9 @@ type AccountInfoResponse struct {
 	Domain string                 `json:"domain,omitempty"`
 	API    APIStats               `json:"api"`
 	Tiers  map[string]AccountTier `json:"tiers,omitempty"`
+
+	// RaisesReplicas is set if a request for one replica may get three, unless MetadataReplicasAsked makes it exact.
+	RaisesReplicas bool `json:"cleat_raises_replicas,omitempty"`
 }
 
 // AccountTier is what an account uses, and may use.

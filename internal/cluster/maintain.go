@@ -56,6 +56,7 @@ func (u *upkeep) maintainLoop() {
 			}
 			if touched := s.touched.Swap(false); touched || all || s.unfinished {
 				s.configure()
+				s.indexMarkers()
 				s.compactMarkers(now)
 				s.sweepLocks()
 				s.unfinished = u.maintain(s, now)

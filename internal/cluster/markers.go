@@ -33,25 +33,31 @@ type markerWork struct {
 	passed               time.Time   // the start of the last compaction; owned by the maintenance loop
 }
 
-// KeyCounts returns the number of live and deleted keys in the local replica of a bucket, or nil if that is unknown. The
-// first call after the replica was opened starts to count them in the background.
+// KeyCounts returns the number of live and deleted keys in the local replica of a bucket, or nil if that is unknown.
 func (s *Stream) KeyCounts() *api.KeyCounts {
 	m := s.Machine()
 	if m == nil || !kv.IsBucket(s.Name()) {
 		return nil
 	}
-	counts := m.KeyCounts()
-	if counts == nil && s.c.Ctx.Err() == nil && s.markers.indexing.CompareAndSwap(false, true) {
-		s.c.Go(func() {
-			defer s.markers.indexing.Store(false)
-			for done := false; !done && loop.Sleep(s.c.Ctx, markerPause); {
-				if s.markerStep(func(m *stream.Stream) (err error) { done, err = m.IndexMarkers(); return err }) != nil {
-					return // The replica was closed, or maintenance will report its damage.
-				}
-			}
-		})
+	s.indexMarkers()
+	return m.KeyCounts()
+}
+
+// indexMarkers starts to read a bucket's stored markers in the background, unless they are known. Until then, the first
+// overwrite of a key makes the leader refuse its purge; see stream.Stream.GuardKeyPurge.
+func (s *Stream) indexMarkers() {
+	m := s.Machine()
+	if m == nil || !kv.IsBucket(s.Name()) || m.MarkersIndexed() || s.c.Ctx.Err() != nil || !s.markers.indexing.CompareAndSwap(false, true) {
+		return
 	}
-	return counts
+	s.c.Go(func() {
+		defer s.markers.indexing.Store(false)
+		for done := false; !done && loop.Sleep(s.c.Ctx, markerPause); {
+			if s.markerStep(func(m *stream.Stream) (err error) { done, err = m.IndexMarkers(); return err }) != nil {
+				return // The replica was closed, or maintenance will report its damage.
+			}
+		}
+	})
 }
 
 // markerStep runs one bounded read of the local replica. A server runs one step at a time, however many buckets it has.

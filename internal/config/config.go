@@ -60,6 +60,8 @@ type Config struct {
 
 	// ExclusiveGrants keeps subject permissions from opening buckets to users with grants. Unlike KV it can be reloaded.
 	ExclusiveGrants bool
+	// ExclusiveGrantsSet is false if ExclusiveGrants is on only by default. The server then names the users whom it limits.
+	ExclusiveGrantsSet bool
 
 	// KeepRequestClients keeps a server without the majority from disconnecting clients that have no watch or session.
 	KeepRequestClients bool

@@ -178,7 +178,7 @@ func (l *loader) kv(v value) {
 		"lease_reads":          l.boolean(&c.KV.LeaseReads),
 		"min_replicas":         integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
 		"buckets":              l.bucketRules,
-		"exclusive_grants":     l.boolean(&c.ExclusiveGrants),
+		"exclusive_grants":     func(v value) { c.ExclusiveGrantsSet = true; l.boolean(&c.ExclusiveGrants)(v) },
 		"keep_request_clients": l.boolean(&c.KeepRequestClients),
 		"slow_server":          l.oneOf(&c.SlowServer, SlowServerSideline, SlowServerReport),
 		"change_log_size":      l.changeLogSize,

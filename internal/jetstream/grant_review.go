@@ -28,6 +28,10 @@ func (s *Service) ReviewGrants(reviews []*authz.Review) {
 				s.log.Warn("A stream bypasses a user's grants; change or delete it, or deny the user its keys",
 					"account", account, "stream", cfg.Name, "user", r.User, "reason", kv.Label(cfg.Name)+" "+finding)
 			}
+			if r.MissesRepublished(cfg) {
+				s.log.Warn("A user receives no republished keys beyond its grants; grant it those that it needs, and confirm that with kv { exclusive_grants: true }",
+					"account", account, "stream", cfg.Name, "user", r.User)
+			}
 		}
 	}
 	for _, cs := range s.cluster.Streams() {

@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // jszLimit is how many accounts one answer shows when nobody says.
@@ -139,6 +141,7 @@ type RaftGroup struct {
 // JszQuery chooses what /jsz shows. Consumers implies Streams, Streams implies Accounts.
 type JszQuery struct {
 	deliveredOnly bool // leave out the consumers that another server delivers for, so that sums over servers hold
+	anonymous     bool // the caller has not logged in, so leave out the keys that consumers select
 
 	Account          string `json:"account"`
 	Accounts         bool   `json:"accounts"`
@@ -158,6 +161,7 @@ type JszQuery struct {
 func parseJszQuery(values url.Values) (JszQuery, error) {
 	q := queryReader{values: values}
 	j := JszQuery{
+		anonymous:        true,
 		Account:          values.Get("acc"),
 		Accounts:         q.flag("accounts"),
 		Streams:          q.flag("streams"),
@@ -348,6 +352,9 @@ func streamDetail(s Stream, q JszQuery) StreamDetail {
 	}
 	for _, info := range s.Consumers() {
 		c := ConsumerDetail{ConsumerInfo: info}
+		if q.anonymous && selectsKeys(s.Info.Config.Name, &info.Config) {
+			info.Config.FilterSubject, info.Config.FilterSubjects = "", nil
+		}
 		if q.Config {
 			c.Config = &info.Config
 		}
@@ -362,6 +369,12 @@ func streamDetail(s Stream, q JszQuery) StreamDetail {
 		}
 	}
 	return d
+}
+
+// selectsKeys reports whether a consumer's filters name keys, in a bucket or in a stream that copies one.
+func selectsKeys(stream string, cfg *api.ConsumerConfig) bool {
+	isKey := func(filter string) bool { return strings.HasPrefix(filter, "$KV.") }
+	return kv.IsBucket(stream) || isKey(cfg.FilterSubject) || slices.ContainsFunc(cfg.FilterSubjects, isKey)
 }
 
 func jetStreamConfig(c *config.Config, u Usage) *JetStreamConfig {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,6 +33,7 @@ type testCluster struct {
 
 	logKept      uint64        // see World.LogKept
 	replaceAfter time.Duration // 0 keeps the default
+	minReplicas  int           // used if the configuration has none; 1 gives a bucket the count that it asks for
 	stopError    error         // what Run must return when a server is stopped
 
 	checker system.Checker // see Options.Check
@@ -51,7 +53,7 @@ func newTestCluster(t *testing.T) *testCluster {
 	// nats.go pools its timers, and one from another synctest bubble is a fatal error. Two collections empty the pool.
 	runtime.GC()
 	runtime.GC()
-	c := &testCluster{t: t, wires: &network{listeners: map[string]*listener{}}, disks: map[int]vfs.FS{}, stops: map[int]func(){}}
+	c := &testCluster{t: t, wires: &network{listeners: map[string]*listener{}}, disks: map[int]vfs.FS{}, stops: map[int]func(){}, minReplicas: 1}
 	t.Cleanup(func() {
 		for i := range c.stops {
 			c.stop(i)
@@ -101,6 +103,7 @@ func (c *testCluster) startStandalone(i int, more string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+	cfg.KV.MinReplicas = cmp.Or(cfg.KV.MinReplicas, c.minReplicas)
 	if c.replaceAfter != 0 {
 		cfg.Cluster.ReplaceAfter = c.replaceAfter
 	}

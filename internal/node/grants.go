@@ -21,9 +21,14 @@ func Warnings(c *config.Config) []string {
 		all = append(all, err.Error())
 	}
 	for _, u := range c.AllUsers() {
-		if entries := authz.EntriesBeyondGrants(userRules(u)); len(entries) > 0 && !c.ExclusiveGrants {
+		switch entries := authz.EntriesBeyondGrants(userRules(u)); {
+		case len(entries) == 0:
+		case !c.ExclusiveGrants:
 			all = append(all, fmt.Sprintf("user %q may publish to %q, which opens buckets beyond its grants; "+
 				"narrow that permission, or set kv { exclusive_grants: true }", cmp.Or(u.Name, u.NKey), entries))
+		case !c.ExclusiveGrantsSet:
+			all = append(all, fmt.Sprintf("user %q has grants, so its permission to publish to %q opens no buckets; "+
+				"grant it the buckets that it needs, and confirm that with kv { exclusive_grants: true }", cmp.Or(u.Name, u.NKey), entries))
 		}
 	}
 	return all
@@ -126,7 +131,7 @@ func (n *node) reviewConfiguredUsers() {
 func (n *node) runReviews() {
 	all, c := n.reviews.take(), n.cfg.Load()
 	for _, r := range all {
-		r.Domain = c.JetStream.Domain
+		r.Domain, r.ExclusiveByDefault = c.JetStream.Domain, !c.ExclusiveGrantsSet
 		remote := len(c.LeafNodes.Remotes) > 0 || c.LeafNodes.Port != 0 || r.Account.ImportsAny(">", auth.Governed)
 		if remote && r.Before != nil && !r.Now.SameGrants(r.Before) {
 			n.log.Warn("A user's grants have changed; if it uses buckets of another domain or account, restart its watchers and check its mirrors and consumers there",
@@ -137,6 +142,10 @@ func (n *node) runReviews() {
 		}
 		if entries := authz.EntriesBeyondGrants(r.Now.Rules()); len(entries) > 0 {
 			n.log.Warn("A user's publish permissions open buckets beyond its grants; narrow them, or set kv { exclusive_grants: true }",
+				"account", r.Account.Name(), "user", r.User, "entries", entries)
+		}
+		if entries := r.ClosedEntries(); len(entries) > 0 {
+			n.log.Warn("A user has grants, so its publish permissions open no buckets; grant it the buckets that it needs, and confirm that with kv { exclusive_grants: true }",
 				"account", r.Account.Name(), "user", r.User, "entries", entries)
 		}
 	}

@@ -78,7 +78,7 @@ func (w *world) newHost(i int, routes []string) *host {
 	}
 	var err error
 	if h.flags, err = config.ParseFlags("cleat", []string{
-		"-n", h.name, "-a", h.address, "-m", "0", "-sd", "/data", "-cluster_name", "C",
+		"-n", h.name, "-a", h.address, "-m", "0", "-sd", "/data", "-cluster_name", "C", "-min_replicas", "1",
 		"-cluster", "nats://" + h.address + ":6222", "-routes", strings.Join(routes, ","),
 	}); err == nil {
 		h.config, err = config.Load(h.flags)

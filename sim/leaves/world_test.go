@@ -76,6 +76,7 @@ func (w *world) newSite(dir, name, network, leafnodes string) *site {
 			host: %q
 			jetstream { store_dir: "/data", domain: %s }
 			cluster { name: %[3]s, host: %[2]q, port: 6222, routes: ["nats://%[4]s1:6222", "nats://%[4]s2:6222", "nats://%[4]s3:6222"] }
+			kv { min_replicas: 1 }
 			leafnodes { host: %[2]q, %[5]s }`, srv.name, srv.address, name, network, leafnodes)
 		err := os.WriteFile(srv.flags.ConfigFile, []byte(text), 0o600)
 		if err == nil {

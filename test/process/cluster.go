@@ -36,6 +36,10 @@ type Options struct {
 	Command   []string // the initial Server.Command
 	Stopped   bool     // only configure the servers; the caller launches them
 
+	// DefaultReplicas lets a bucket that asks for one replica get three with the Bare profile or Write. Otherwise the servers
+	// have min_replicas 1, unless their configuration sets it, so that a test gets the count that it asks for.
+	DefaultReplicas bool
+
 	// Write replaces the profile. It returns the configuration of server i, which listens at its own addresses, and for
 	// its peers at routes[i].
 	Write func(i int, s *Server, routes []string) string
@@ -267,6 +271,9 @@ func (c *Cluster) Configure(i int) error {
 func (c *Cluster) writeFile(s *Server, path, text string) error {
 	if c.options.Edit != nil && filepath.Ext(path) == ".conf" {
 		text = c.options.Edit(s, text)
+	}
+	if c.options.Profile == Bare && !c.options.DefaultReplicas && !strings.Contains(text, "min_replicas") {
+		s.env = []string{"CLEAT_MIN_REPLICAS=1"} // nats-server would reject the setting in its file.
 	}
 	return os.WriteFile(path, []byte(text), 0o600)
 }

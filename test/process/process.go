@@ -51,6 +51,7 @@ type Server struct {
 	Command []string
 
 	flags []string
+	env   []string    // added to the environment
 	tls   *tls.Config // for clients, with the Generated profile
 }
 
@@ -123,6 +124,7 @@ func (s *Server) Launch() error {
 	}
 	cmd := exec.Command(command[0], slices.Concat(command[1:], []string{"-c", s.config()}, s.flags)...)
 	cmd.Dir = s.Dir
+	cmd.Env = append(cmd.Environ(), s.env...)
 	p, err := Spawn(cmd, filepath.Join(s.Dir, "server.log"))
 	if err == nil {
 		s.Program = p

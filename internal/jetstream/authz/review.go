@@ -20,6 +20,42 @@ type Review struct {
 	User        string
 	Domain      string
 	Now, Before *auth.Permissions // Before is nil if it is not known
+
+	// ExclusiveByDefault is set unless the configuration has exclusive_grants. The operator may then not know that the
+	// user's subject permissions open no buckets.
+	ExclusiveByDefault bool
+}
+
+// ClosedEntries returns the user's publish permissions that only the default of exclusive_grants keeps from opening buckets.
+func (r *Review) ClosedEntries() []string {
+	if !r.ExclusiveByDefault || r.Now.Grants() == nil {
+		return nil
+	}
+	additive := *r.Now.Rules()
+	additive.Exclusive = false
+	return EntriesBeyondGrants(&additive)
+}
+
+// MissesRepublished reports whether only the default of exclusive_grants withholds keys that a bucket republishes to subjects
+// on which the user may listen.
+func (r *Review) MissesRepublished(cfg *api.StreamConfig) bool {
+	bucket, isBucket := kv.BucketName(cfg.Name)
+	if !r.ExclusiveByDefault || r.Now.Grants() == nil || r.Now.Rules().NoSubscribe || !isBucket || cfg.Republish == nil {
+		return false
+	}
+	source := cmp.Or(cfg.Republish.Source, ">")
+	t, err := subject.NewTransform(source, cfg.Republish.Destination)
+	if err != nil {
+		return false
+	}
+	heard := subject.Selection{Allow: r.Now.Rules().Subscribe.Allow, Deny: r.Now.Rules().Subscribe.Deny}
+	if len(heard.Allow) == 0 {
+		heard.Allow = []string{">"}
+	}
+	by := senderWith(r.Now, r.Account, r.Domain)
+	sent := subject.Selection{Allow: []string{source}}.And(subject.Selection{Allow: []string{kv.Subject(bucket, ">")}})
+	_, ungranted := beyond(sent, by.keys(grant.Read, bucket))
+	return ungranted && !heard.And(subject.Selection{Allow: []string{t.Range()}}).Empty()
 }
 
 // Flows describes how the streams of an account feed each other.
