@@ -125,6 +125,10 @@ func (f File) preserveFile() error {
 		}
 		c := f.newCopier(s)
 		defer c.prune()
+		if f.Memo != nil && len(known) == 0 {
+			f.warn(fmt.Errorf("a service that loads every name in %s, as Prometheus does with a pattern that ends in /*, fails on %s: "+
+				"give the pattern an extension, or move that directory away", filepath.Dir(s.Name()), s.Name()))
+		}
 		return c.keep(kindOfCopy(len(known) > 0 || last != ""), name, file)
 	})
 }
