@@ -29,7 +29,7 @@ func TestHeldUpgradeAndRollback(t *testing.T) {
 	released := servers[0].Command
 	w := &rollbackWork{t: t, servers: servers, kept: map[string]string{}, memory: startMemoryLoads(t, servers, 3)}
 	w.round()
-	format := max(meta.FormatHeld, formatOf(servers[0].Connect(t))) // Older releases do not report theirs.
+	format := formatOf(servers[0].Connect(t))
 	roll := func(command []string) {
 		for _, s := range servers {
 			s.Kill()

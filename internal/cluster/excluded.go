@@ -1,12 +1,12 @@
 package cluster
 
 // Excluded returns an error if this server must not serve applications, because it is not a member of the cluster that they
-// expect. Unlike a partition, that lasts until an operator acts.
+// expect, or waits for an upgrade. Unlike a partition, that lasts until an operator acts.
 func (c *Cluster) Excluded() error {
 	select {
 	case <-c.Formed():
 	default:
-		return nil
+		return c.joiner.Barrier.Waiting()
 	}
 	if c.Removed() {
 		return errRemoved

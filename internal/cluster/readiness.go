@@ -146,6 +146,9 @@ func (c *Cluster) checkServer(strict bool) error {
 	select {
 	case <-c.Formed():
 	default:
+		if err := c.joiner.Barrier.Waiting(); err != nil {
+			return fmt.Errorf("%w%s", err, c.ConnectionErrors())
+		}
 		if why := c.joiner.WaitingFor(); why != "" && c.opts.Route.ExplicitBootstrap {
 			return fmt.Errorf("%w%s; %s", errNoMetaLeader, c.ConnectionErrors(), why)
 		}

@@ -27,7 +27,7 @@ func (rc *reconciler) reconcileLoop() {
 		case <-rc.c.Ctx.Done():
 			return
 		case <-ticker.C:
-			rc.c.MarkFormat(rc.c.Meta().Floor()) // Retry, because it may have failed on a full disk.
+			rc.c.markFormat(rc.c.Meta().Floor()) // Retry, because it may have failed on a full disk.
 			rc.c.repairer.tick()
 			rc.shareLosses()
 			rc.releaseEvidence()
@@ -47,7 +47,7 @@ func (rc *reconciler) reconcileLoop() {
 			continue
 		case <-rc.kick:
 		}
-		rc.c.MarkFormat(rc.c.Meta().Floor())
+		rc.c.markFormat(rc.c.Meta().Floor())
 		if rc.heard.Swap(false) {
 			rc.current.Store(true)
 		}

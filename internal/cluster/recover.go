@@ -403,6 +403,7 @@ func (r *recovery) finish() error {
 	}
 	id := c.Identity()
 	id.Cluster, id.Founder = r.mark.Cluster, false
+	id.Format = max(id.Format, meta.FormatMin) // The streams' new histories need it.
 	if err := id.Save(o.FS, o.Dir); err != nil {
 		return err
 	}

@@ -192,9 +192,6 @@ func TestRestoredDiskLacksOnlyReplica(t *testing.T) {
 				c.servers[0].Close()
 				c.start(0)
 			}
-			if stored, _ := c.servers[1].Kept(host.SeenFile); held && len(stored) > 0 {
-				t.Errorf("reports are stored although the format is held: %s", stored)
-			}
 		})
 	}
 }

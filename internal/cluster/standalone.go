@@ -43,19 +43,7 @@ func InspectDir(fsys vfs.FS, dir string) (state DirState, cluster uint64, err er
 	if _, err := fsys.Stat(filepath.Join(dir, host.CopiesDir, host.SeenFile)); err == nil {
 		return DirMember, id.Cluster, nil // It has had peers, so the log need not be read.
 	}
-	state, err = inspectMeta(fsys, dir, id)
-	return state, id.Cluster, err
-}
-
-// inspectMeta replays the meta group's log on an overlay, because the checkpoint may lack the latest streams and servers.
-func inspectMeta(fsys vfs.FS, dir string, id host.Identity) (state DirState, err error) {
-	r := &recovery{c: New(Options{FS: unlocked{disk.Overlay(fsys)}, Dir: dir, Logger: slog.New(slog.DiscardHandler)})}
-	defer func() { err = errors.Join(err, r.c.Close()) }()
-	r.c.SetIdentity(id)
-	if err := r.openState(); err != nil {
-		return DirUnknown, err
-	}
-	err = r.withMeta(func(replica.Entry) error {
+	err = inspectMeta(fsys, dir, id, func(r *recovery) error {
 		switch {
 		case len(r.machine.AllServers()) > 1:
 			state = DirMember
@@ -66,7 +54,19 @@ func inspectMeta(fsys vfs.FS, dir string, id host.Identity) (state DirState, err
 		}
 		return nil
 	})
-	return state, err
+	return state, id.Cluster, err
+}
+
+// inspectMeta replays the meta group's log on an overlay, because the checkpoint may lack the latest streams and servers.
+// It calls look with the result in r.machine.
+func inspectMeta(fsys vfs.FS, dir string, id host.Identity, look func(r *recovery) error) (err error) {
+	r := &recovery{c: New(Options{FS: unlocked{disk.Overlay(fsys)}, Dir: dir, Logger: slog.New(slog.DiscardHandler)})}
+	defer func() { err = errors.Join(err, r.c.Close()) }()
+	r.c.SetIdentity(id)
+	if err := r.openState(); err != nil {
+		return err
+	}
+	return r.withMeta(func(replica.Entry) error { return look(r) })
 }
 
 // unlocked is a file system without locks, for reading the directory of a running server.

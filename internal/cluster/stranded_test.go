@@ -10,30 +10,15 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/cluster/peer"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// inBothFormats runs a test on five servers, and again on five that treat each other as an earlier release.
-func inBothFormats(t *testing.T, test func(*testing.T, *trio)) {
-	for _, format := range []int{meta.Format, meta.FormatBase} {
-		runInBubble(t, fmt.Sprint("format ", format), func(t *testing.T) {
-			c := prepareTrio(t, 5)
-			c.more = func(o *Options) { o.HoldFormat = format < meta.Format } // The format cannot fall once it has risen.
-			c.startAll()
-			time.Sleep(time.Second)
-			for _, s := range c.servers {
-				for id, known := range s.KnownPeers() {
-					known.MetaLatest, known.MetaHeld = format, 0
-					s.AcceptPeer(peer.Hello{Server: id, Name: known.Name}, known.Greeting)
-				}
-			}
-			test(t, c)
-			if got := c.servers[0].Understands(meta.FormatRefound); got != (format == meta.Format) {
-				t.Errorf("all understand the latest format: %v", got)
-			}
-		})
-	}
+func onFiveServers(t *testing.T, test func(*testing.T, *trio)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, 5)
+		time.Sleep(time.Second)
+		test(t, c)
+	})
 }
 
 // loseTwoInMove moves one of the three replicas of an in-memory bucket, removes its old server, and loses a second
@@ -94,7 +79,7 @@ func swapVoter(t *testing.T, name string, out, in uint64, servers ...*Cluster) {
 }
 
 func TestAddedVoterKeepsBucketInMemory(t *testing.T) {
-	inBothFormats(t, testAddedVoterKeepsBucketInMemory)
+	onFiveServers(t, testAddedVoterKeepsBucketInMemory)
 }
 
 func testAddedVoterKeepsBucketInMemory(t *testing.T, c *trio) {
@@ -107,7 +92,7 @@ func testAddedVoterKeepsBucketInMemory(t *testing.T, c *trio) {
 }
 
 func TestAddedLearnerDoesNotHoldUpStrandedBucket(t *testing.T) {
-	inBothFormats(t, testAddedLearnerDoesNotHoldUpStrandedBucket)
+	onFiveServers(t, testAddedLearnerDoesNotHoldUpStrandedBucket)
 }
 
 func testAddedLearnerDoesNotHoldUpStrandedBucket(t *testing.T, c *trio) {
@@ -122,7 +107,7 @@ func testAddedLearnerDoesNotHoldUpStrandedBucket(t *testing.T, c *trio) {
 // The plan that replaces the first of two removed servers must not absorb the second while the members confirm that there
 // is no leader.
 func TestBucketInMemoryBeginsAnewOnSpareServers(t *testing.T) {
-	inBothFormats(t, testBucketInMemoryBeginsAnewOnSpareServers)
+	onFiveServers(t, testBucketInMemoryBeginsAnewOnSpareServers)
 }
 
 func testBucketInMemoryBeginsAnewOnSpareServers(t *testing.T, c *trio) {

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -30,22 +29,18 @@ func TestDowngradeIsRefused(t *testing.T) {
 			}
 		}
 		for _, fsys := range c.fs {
-			eventually(t, "the directory is marked", func() bool { return !opensInRelease(t, fsys) })
+			eventually(t, "the directory is marked", func() bool { return markOf(t, fsys) == meta.Format })
 		}
 	})
 }
 
-// opensInRelease reports whether released builds can read either copy of a directory's identity.
-func opensInRelease(t *testing.T, fsys vfs.FS) bool {
-	both, err := host.Doubled{FS: fsys, Dir: "data", Name: host.IdentityFile}.Read()
+// markOf returns the format that a build needs to open a data directory.
+func markOf(t *testing.T, fsys vfs.FS) int {
+	id, _, err := host.ReadIdentity(fsys, "data")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return slices.ContainsFunc(both[:], func(v host.Version) bool {
-		var id host.Identity
-		_, err := fmt.Sscanf(string(v.Text), "cleat 1\nserver %016x\ncluster %016x\nmember %d\nfounder %t\n", &id.Server, &id.Cluster, &id.Member, &id.Founder)
-		return err == nil
-	})
+	return id.Format
 }
 
 // A build without random stream ids replays the creation of a stream under another id.
@@ -95,11 +90,11 @@ func TestHeldFormat(t *testing.T) {
 			t.Helper()
 			time.Sleep(5 * time.Second)
 			for _, s := range c.servers {
-				if status := s.UpgradeStatus(); status.Format != format || (len(status.Inactive) == 0) != (format == meta.Format) {
+				if status := s.UpgradeStatus(); status.Format != format || format == meta.Format && len(status.Inactive) > 0 {
 					t.Fatalf("%s: %s reports %+v, want format %d", when, s.ServerName(), status, format)
 				}
-				if opens := opensInRelease(t, s.opts.FS); opens != (format < meta.FormatIdentity) {
-					t.Fatalf("%s: released builds open the directory of %s: %v", when, s.ServerName(), opens)
+				if mark := markOf(t, s.opts.FS); mark != format {
+					t.Fatalf("%s: the directory of %s has format %d", when, s.ServerName(), mark)
 				}
 			}
 		}
@@ -118,9 +113,9 @@ func TestHeldFormat(t *testing.T) {
 				time.Sleep(10 * time.Second)
 			}
 		}
-		expect("after the start", meta.FormatHeld)
+		expect("after the start", meta.FormatMin)
 		replaceAll()
-		expect("after all servers were replaced", meta.FormatHeld)
+		expect("after all servers were replaced", meta.FormatMin)
 
 		stop(2)
 		refused := make(chan error, 1)
@@ -129,7 +124,7 @@ func TestHeldFormat(t *testing.T) {
 			t.Errorf("finalizing without n2: %v", err)
 		}
 		c.start(2)
-		expect("after a refusal", meta.FormatHeld)
+		expect("after a refusal", meta.FormatMin)
 
 		insist(t, "finalize", c.servers[0].FinalizeUpgrade)
 		expect("after finalizing", meta.Format)
@@ -141,7 +136,7 @@ func TestHeldFormat(t *testing.T) {
 		for _, run := range []struct{ hold, raised bool }{{true, false}, {true, false}, {false, true}, {true, true}} {
 			s := start(t, Options{FS: fs, Name: "solo", HoldFormat: run.hold})
 			time.Sleep(time.Second)
-			if s.Understands(meta.Format) != run.raised || !s.Understands(meta.FormatHeld) || opensInRelease(t, fs) == run.raised {
+			if s.Understands(meta.Format) != run.raised || !s.Understands(meta.FormatMin) || (markOf(t, fs) == meta.Format) != run.raised {
 				t.Errorf("%+v: the format is %d", run, s.UpgradeStatus().Format)
 			}
 			if err := s.Close(); err != nil {

@@ -217,18 +217,3 @@ func TestMemoryRestartLogsOneLine(t *testing.T) {
 		})
 	}
 }
-
-func TestMemoryLogStaysOnDiskInAnOldFormat(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		for _, held := range []bool{false, true} {
-			c := start(t, Options{HoldFormat: held})
-			s := create(t, c, bucket("m", 1, api.MemoryStorage))
-			if _, err := put(t, s, memoryKey, "v"); err != nil {
-				t.Fatal(err)
-			}
-			if st, _ := c.Log.State(s.id); st.Volatile == held {
-				t.Errorf("in format %d, volatile is %t", c.Identity().Format, st.Volatile)
-			}
-		}
-	})
-}

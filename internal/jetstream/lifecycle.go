@@ -110,7 +110,6 @@ func (s *Service) Ready(ctx context.Context) error {
 			return fmt.Errorf("stream %s > %s: %w", ms.Account, ms.Config.Name, err)
 		}
 	}
-	s.cluster.AwaitFormat(ctx)
 	return nil
 }
 

@@ -19,7 +19,6 @@ import (
 	"github.com/cleatkv/cleat/embedded"
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // retainedBucket is a client of a real server whose bucket B has a retention window.
@@ -343,18 +342,4 @@ func TestPartsStayWithinTheLimits(t *testing.T) {
 func refusedWith(err error, want *api.Error) bool {
 	var refused *jetstream.APIError
 	return errors.As(err, &refused) && uint16(refused.ErrorCode) == want.ErrCode
-}
-
-func TestPartsNeedTheFormat(t *testing.T) {
-	t.Setenv("CLEAT_HOLD_FORMAT", "true")
-	b := connectEmbedded(t)
-	_, err := b.JS.CreateStream(b.ctx, jetstream.StreamConfig{Name: "KV_B", Subjects: []string{"$KV.B.>"}, AllowAtomicPublish: true})
-	b.check(err)
-	if err = b.sendParts("id", "Part=1 0 4|fo", "Part=1 2 4|ur"); !refusedWith(err, api.ErrBatchPartsHeld) {
-		t.Fatalf("parts at a held format: %v", err)
-	}
-	err = Past{Bucket: "B"}.explainRoll(&natskv.PartsError{Key: "k", Err: err})
-	if text := err.Error(); !strings.Contains(text, "key k ") || !strings.Contains(text, "format 10") {
-		t.Errorf("the error names no key or no format: %v", err)
-	}
 }

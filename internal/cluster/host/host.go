@@ -72,13 +72,13 @@ func (h *Host) ServerID() uint64 { return h.id.Load().Server }
 // Clustered reports whether this server is meant to have peers.
 func (h *Host) Clustered() bool { return h.Options.Route != nil }
 
-// Formed is closed when this server belongs to a cluster and has opened its local data.
+// Formed is closed when this server belongs to a cluster and has opened its local data. See membership.Barrier.
 func (h *Host) Formed() <-chan struct{} { return h.formed }
 
 // Done is closed when the cluster is being closed.
 func (h *Host) Done() <-chan struct{} { return h.Ctx.Done() }
 
-// Meta returns the meta state machine for reading, or nil before Formed.
+// Meta returns the meta state machine for reading, or nil until it is open, which is before Formed.
 func (h *Host) Meta() *meta.Machine { return h.metaMachine.Load() }
 
 // MessagesOnly reports whether this server has JetStream disabled.

@@ -190,17 +190,17 @@ func LockDir(fsys vfs.FS, dir string) (io.Closer, error) {
 	return lock, nil
 }
 
-// MarkFormat records the format in the data directory once it has reached meta.FormatIdentity, so that older builds
-// refuse to open the directory. Only the reconciler calls it once the server runs.
-func (h *Host) MarkFormat(format int) {
+// MarkFormat records the cluster's format in the data directory, so that older builds refuse to open it. Only the
+// reconciler calls it once the streams run.
+func (h *Host) MarkFormat(format int) error {
 	id := h.Identity()
-	if format < meta.FormatIdentity || format <= id.Format {
-		return
+	if format < meta.FormatMin || format <= id.Format {
+		return nil
 	}
 	id.Format = format
 	if err := id.Save(h.Options.FS, h.Options.Dir); err != nil {
-		h.Options.Logger.Debug("Failed to mark the data directory with its format; retrying", "error", err)
-		return
+		return err
 	}
 	h.SetIdentity(id)
+	return nil
 }

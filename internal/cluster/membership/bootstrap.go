@@ -28,6 +28,7 @@ type Joiner struct {
 	group   MetaGroup
 	witness *Witness
 	roster  *Roster
+	Barrier *Barrier
 
 	identityLoss error  // why this server has lost its identity, or nil; see recall.go
 	runID        uint64 // of this process, see joinRequest
@@ -59,6 +60,7 @@ const bootstrapStep = 200 * time.Millisecond
 func NewJoiner(h *host.Host, p *peers.Peers, g MetaGroup, w *Witness, r *Roster) *Joiner {
 	return &Joiner{
 		host: h, peers: p, group: g, witness: w, roster: r, runID: host.RandomID(),
+		Barrier:       &Barrier{host: h, peers: p, roster: r, tooOld: make(map[uint64]error)},
 		foreignRoutes: foreignRoutes{byAddress: make(map[routeAddress]foreignCluster)},
 	}
 }
@@ -95,6 +97,7 @@ func (f *Joiner) run() (host.Identity, []meta.Server, error) {
 	defer ticker.Stop()
 	for {
 		self, facts := f.peers.Self(), f.facts()
+		self.Format = f.peers.OfferedFormat() // A new cluster starts at the lowest format that its initial members offer.
 		f.mu.Lock()
 		f.do(f.machine.Step(self, facts), true)
 		f.mu.Unlock()
@@ -120,9 +123,11 @@ func (f *Joiner) outcome() (id host.Identity, first []meta.Server, ok bool, err 
 	case f.committed != nil:
 		i := slices.IndexFunc(f.committed.Servers, func(s meta.Server) bool { return s.ID == id.Server })
 		id.Cluster, id.Member, id.Founder = f.committed.Cluster, f.committed.Servers[i].Member, true
+		id.Format = markFor(f.committed.Servers)
 		return id, f.committed.Servers, true, nil
 	case f.joined != nil:
 		id.Cluster, id.Member, id.Founder = f.joined.Cluster, f.joined.Member, false
+		id.Format = markFor(f.joined.Servers)
 		return id, nil, true, nil
 	}
 	return id, nil, false, nil
@@ -274,7 +279,7 @@ func (f *Joiner) facts() (seen bootstrap.Facts) {
 	for id, g := range f.peers.KnownPeers() { // order: the machine sorts them
 		if !g.MessagesOnly {
 			seen.Peers = append(seen.Peers, bootstrap.Peer{
-				Server:  meta.Server{ID: id, Name: g.Name, Route: g.Route, Tags: g.Tags},
+				Server:  meta.Server{ID: id, Name: g.Name, Route: g.Route, Tags: g.Tags, Format: g.Offered()},
 				Cluster: g.Cluster, Former: g.Former, Up: g.Up, Early: !g.Notices,
 			})
 		}
@@ -297,7 +302,7 @@ func (f *Joiner) Standalone() *Admission {
 	}
 	// Use the server id, which is already durable, as the cluster id. With a new random id, a crash during this start
 	// would leave a log that the next start rejects as another cluster's.
-	id.Cluster, id.Member, id.Founder = id.Server, 1, true
+	id.Cluster, id.Member, id.Founder, id.Format = id.Server, 1, true, meta.FormatMin
 	self := f.peers.Self()
 	self.Member = id.Member
 	return &Admission{id, []meta.Server{self}}

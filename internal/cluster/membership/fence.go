@@ -29,7 +29,7 @@ func (f *Joiner) foreign(from peer.Hello, g *peers.Greeting) error {
 			return fmt.Errorf("the refused server belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add the refused server as a new one, restart it on another data directory, and keep the old one because it may hold streams that the recovery lost",
 				g.Cluster, former.Server, time.Unix(0, former.Time).UTC().Format(time.RFC3339))
 		}
-		linked := f.invited(from, g) || f.routedCluster().id == g.Cluster
+		linked := f.invited(from) || f.routedCluster().id == g.Cluster
 		if linked && !slices.Contains(g.Former, ours) && f.witness.current() {
 			f.abandonSecondCluster(m, g)
 		}

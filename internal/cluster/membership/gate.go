@@ -3,7 +3,6 @@ package membership
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
@@ -21,12 +20,10 @@ func (f *Joiner) Greet(from peer.Hello) error {
 	switch {
 	case id.Cluster != 0 && g.Cluster != 0 && id.Cluster != g.Cluster:
 		return f.foreign(from, &g)
-	case id.Blank() && !f.invited(from, &g) && !f.introduced(from.Server, g.Cluster):
+	case g.Format() < meta.FormatMin:
+		return f.refuseOld(from, &g)
+	case id.Blank() && !f.invited(from) && !f.introduced(from.Server, g.Cluster):
 		return errUninvited
-	case g.MessagesOnly || f.host.Options.MessagesOnly: // Servers without JetStream do not bootstrap, so their routes need not match.
-	case id.Cluster == 0 && g.Cluster == 0 && !g.Notices && !slices.Equal(g.Seeds, f.peers.Seeds()):
-		return fmt.Errorf("cannot bootstrap with a server of an earlier version unless cluster.routes is identical on both (peer: %v, this server: %v); make the lists identical, or run this version on all servers",
-			g.Seeds, f.peers.Seeds())
 	}
 	if m := f.host.Meta(); m != nil {
 		if s := m.Server(from.Server); s != nil && s.Removed && !f.roster.readmits(s) {
@@ -54,11 +51,10 @@ func (f *Joiner) Refused(by peer.Hello) {
 		f.checkGivenUp(by.Name, &g)
 		f.noteRoute(by, &g)
 	}
-	switch {
-	case by.RefusalCode == peer.RefusedRemoved,
-		by.RefusalCode == "" && by.Refused == removedError(f.host.Options.Name, f.host.ServerID()).Error(): // Earlier releases send no code.
+	switch by.RefusalCode {
+	case peer.RefusedRemoved:
 		f.removed()
-	case by.RefusalCode == peer.RefusedDuplicate:
+	case peer.RefusedDuplicate:
 		f.witness.refusedAsDuplicate(by.Name)
 	}
 }
@@ -67,7 +63,21 @@ func (f *Joiner) Refused(by peer.Hello) {
 // differently.
 func checkDowngrade(m *meta.Machine, supported int) error {
 	if format := m.Recorded(); supported < format {
-		return fmt.Errorf("the server runs a build with format %d, but the cluster has moved to format %d and cannot be downgraded; install the newer build", supported, format)
+		return downgradeError(supported, format)
 	}
 	return nil
+}
+
+func downgradeError(supported, format int) error {
+	return fmt.Errorf("the server runs a build with format %d, but the cluster has moved to format %d and cannot be downgraded; install the newer build", supported, format)
+}
+
+// refuseOld refuses a build below meta.FormatMin. An empty server without routes also stops if a member of a cluster
+// calls it, because it would otherwise bootstrap a second cluster.
+func (f *Joiner) refuseOld(from peer.Hello, g *peers.Greeting) error {
+	err := f.Barrier.refuse(from.Server, from.Name, g)
+	if f.host.Identity().Blank() && !f.host.Options.MessagesOnly && g.Cluster != 0 && f.isLoneSeed() {
+		f.host.Fail(err)
+	}
+	return err
 }

@@ -3,9 +3,7 @@ package membership
 import (
 	"errors"
 
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
-	"github.com/cleatkv/cleat/internal/cluster/peers"
 )
 
 // A member recognizes its peers by the cluster id. An empty server, or one without JetStream, has no such id, and may have
@@ -17,11 +15,7 @@ var errUninvited = errors.New("the address is only remembered, and no cluster.ro
 	"if they belong to one cluster, list a running member in the new server's cluster.routes")
 
 // invited reports whether the configuration is evidence that a peer belongs to this server's cluster.
-func (f *Joiner) invited(from peer.Hello, g *peers.Greeting) bool {
-	// An earlier release does not report whether it dialed a configured route or a remembered address, so it is accepted.
-	earlierRelease := g.Format() < meta.FormatInvitations
-	return from.Configured || earlierRelease || f.isLoneSeed()
-}
+func (f *Joiner) invited(from peer.Hello) bool { return from.Configured || f.isLoneSeed() }
 
 // isLoneSeed reports whether this server has no route to another server, so that it can only be called.
 func (f *Joiner) isLoneSeed() bool {

@@ -12,7 +12,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
-	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/sys/durable"
@@ -33,7 +32,7 @@ type joinRequest struct {
 	Lost     uint64       `json:"lost,omitempty"`     // its previous member id, which must not be reused
 	Replaces uint64       `json:"replaces,omitempty"` // the latest server with its name, from an earlier answer
 	Removed  bool         `json:"removed,omitempty"`  // it was removed under an earlier id, and may have been replaced
-	// Run is a random id of the requesting process, which the answer echoes. Older releases set neither Run nor Replaces.
+	// Run is a random id of the requesting process, which the answer echoes.
 	Run    uint64      `json:"run,omitempty"`
 	Answer *joinAnswer `json:"answer,omitempty"`
 }
@@ -79,7 +78,7 @@ func (f *Joiner) ReceiveJoin(from uint64, payload []byte) error {
 	}
 	switch {
 	case m.Answer != nil:
-		if m.Run == 0 || m.Run == f.runID {
+		if m.Run == f.runID {
 			f.handleJoinAnswer(from, m.Answer)
 		}
 	case m.Server == nil || m.Server.ID != from || f.host.Meta() == nil:
@@ -119,7 +118,7 @@ func (f *Joiner) validateJoin(m *joinRequest) {
 		f.answer(m, &joinAnswer{Err: fmt.Sprintf("the server at %s has replaced this one; stop this server, or give it another server_name", prior.Route)})
 	case !prior.Removed && f.witness.Answers(prior.ID):
 		f.refuseNameClash(m, prior)
-	case m.Run != 0 && m.Replaces != prior.ID:
+	case m.Replaces != prior.ID:
 		f.answer(m, &joinAnswer{Replaces: prior.ID})
 	default:
 		f.admit(m, prior)
@@ -147,14 +146,11 @@ func (f *Joiner) admit(m *joinRequest, prior *meta.Server) {
 		f.answer(m, &joinAnswer{Err: replica.ErrUnavailable.Error()})
 		return
 	}
-	s.Format = 0
-	if f.peers.Understands(meta.FormatBase) && !f.peers.Lacks(s.ID, meta.FormatBase) {
-		s.Format = f.peers.FormatToAdmit(g.Greeting) // Otherwise the server records its own format later.
-	}
+	s.Format = f.peers.FormatToAdmit(g.Greeting)
 	// Allow the replacement even if streams lose their quorum, because pods are replaced unattended. No data is
 	// discarded: those streams recover if the replaced server returns.
 	join := meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior, Guard: f.roster.guard(true)}
-	f.group.ProposeMeta(joinCommand(f.peers, join), meta.OnResult(func(r *meta.Result, err error) {
+	f.group.ProposeMeta(meta.Encode(meta.KindJoinServer, &join), meta.OnResult(func(r *meta.Result, err error) {
 		if err != nil {
 			f.answer(m, &joinAnswer{Err: err.Error()})
 			return
@@ -165,15 +161,6 @@ func (f *Joiner) admit(m *joinRequest, prior *meta.Server) {
 		}
 		f.acceptJoin(m, r.Server)
 	}))
-}
-
-// joinCommand encodes a JoinServer command. It omits the precondition (Prior) until all servers support it, because
-// older servers would ignore it and reach a different result.
-func joinCommand(p *peers.Peers, c meta.JoinServer) []byte {
-	if !p.Understands(meta.FormatPrior) {
-		c.Prior = nil
-	}
-	return meta.Encode(meta.KindJoinServer, &c)
 }
 
 func (f *Joiner) acceptJoin(m *joinRequest, as *meta.Server) {
@@ -224,7 +211,7 @@ func (f *Joiner) AwaitState() {
 	}
 }
 
-// removedError refuses the handshake of a removed server. Earlier releases compare the text, so it must not change.
+// removedError refuses the handshake of a removed server.
 func removedError(name string, id uint64) error {
 	return &peer.Refusal{Code: peer.RefusedRemoved, Reason: fmt.Sprintf("server %q (id %016x) was removed from the cluster", name, id)}
 }

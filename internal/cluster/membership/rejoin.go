@@ -32,6 +32,7 @@ func (f *Joiner) Rejoin(lost error) (host.Identity, error) {
 	}
 	id := f.host.Identity()
 	id.Member, id.Founder = answer.Member, false
+	id.Format = max(id.Format, markFor(answer.Servers))
 	return id, f.takeSeat(id)
 }
 

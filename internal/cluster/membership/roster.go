@@ -56,7 +56,6 @@ func (ro *Roster) Maintain() {
 		ro.settleReturns(now)
 		ro.planMeta(now)
 		if round%regreetRounds == 0 {
-			ro.peers.Regreet()
 			ro.peers.DropDowngraded()
 			ro.dismissPredecessors()
 		}
@@ -80,13 +79,13 @@ func (ro *Roster) introduce() {
 		self.Route = known.Route // Nobody has called since this server was started.
 	}
 	self.Name, self.Format = ro.nameToRecord(known), known.Format
-	if ro.peers.AgreeOnMeta() {
+	if ro.host.Identity().Format >= meta.FormatMin { // Until then, only the Barrier raises formats.
 		self.Format = ro.peers.OfferedFormat()
 	}
 	if known.Name == self.Name && known.Route == self.Route && known.Format == self.Format && slices.Equal(known.Tags, self.Tags) {
 		return
 	}
 	if ro.metaLog.MetaLeader() != 0 {
-		ro.metaLog.ProposeMeta(joinCommand(ro.peers, meta.JoinServer{Server: self, Prior: known}), meta.Outcome(func(error) {}))
+		ro.metaLog.ProposeMeta(meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: self, Prior: known}), meta.Outcome(func(error) {}))
 	}
 }

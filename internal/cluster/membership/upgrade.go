@@ -14,7 +14,7 @@ import (
 // --hold-format keeps that format instead of falling back to an older one.
 func (ro *Roster) RecordOwnFormat() {
 	own := ro.host.Meta().Server(ro.host.ServerID())
-	if format := ro.peers.OfferedFormat(); own != nil && own.Format < format && format > meta.FormatHeld {
+	if format := ro.peers.OfferedFormat(); own != nil && own.Format < format {
 		ro.proposeFormat(own, format, func(error) {}) // If it fails, the next start tries again.
 	}
 }
@@ -22,7 +22,7 @@ func (ro *Roster) RecordOwnFormat() {
 func (ro *Roster) proposeFormat(known *meta.Server, format int, done func(error)) {
 	raised := *known
 	raised.Format = format
-	ro.metaLog.ProposeMeta(joinCommand(ro.peers, meta.JoinServer{Server: raised, Prior: known}), meta.OnResult(func(r *meta.Result, err error) {
+	ro.metaLog.ProposeMeta(meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: raised, Prior: known}), meta.OnResult(func(r *meta.Result, err error) {
 		switch {
 		case err != nil:
 			done(err)
@@ -78,20 +78,21 @@ func (ro *Roster) FinalizeUpgrade(done func(error)) {
 		done(api.UpgradeRefusal(fmt.Sprintf("cannot finalize format %d: %s", meta.Format, strings.Join(blockers, ", "))))
 		return
 	}
-	ro.raiseFormats(ro.host.Meta().Servers(), done)
+	ro.raiseFormats(ro.host.Meta().Servers(), meta.Format, done)
 }
 
-func (ro *Roster) raiseFormats(servers []*meta.Server, done func(error)) {
-	servers = slices.DeleteFunc(servers, func(s *meta.Server) bool { return s.Format >= meta.Format })
+// raiseFormats records a format for each of the servers that has a lower one.
+func (ro *Roster) raiseFormats(servers []*meta.Server, format int, done func(error)) {
+	servers = slices.DeleteFunc(servers, func(s *meta.Server) bool { return s.Format >= format })
 	if len(servers) == 0 {
 		ro.metaLog.ReadMeta(done) // The next status from this server must show the result.
 		return
 	}
-	ro.proposeFormat(servers[0], meta.Format, func(err error) {
+	ro.proposeFormat(servers[0], format, func(err error) {
 		if err != nil || ro.host.Ctx.Err() != nil {
 			done(replica.ErrUnavailable)
 			return
 		}
-		ro.host.Go(func() { ro.raiseFormats(servers[1:], done) })
+		ro.host.Go(func() { ro.raiseFormats(servers[1:], format, done) })
 	})
 }

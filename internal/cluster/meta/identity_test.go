@@ -39,11 +39,11 @@ func TestNamesStayUniqueAndTheFormatNeverFalls(t *testing.T) {
 // Released builds replay the same log, so the rules must not change while one of them may be a member.
 func TestOldVerdictsBelowFormatIdentity(t *testing.T) {
 	m := named(t, FormatIdentity-1, "a", "b", "c")
-	do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: 2, Name: "a", Format: FormatHeld}})
-	if s := m.Server(2); s.Name != "a" || m.Recorded() != FormatHeld || m.Floor() != 0 {
+	do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: 2, Name: "a", Format: FormatPrior}})
+	if s := m.Server(2); s.Name != "a" || m.Recorded() != FormatPrior || m.Floor() != 0 {
 		t.Errorf("%+v", s)
 	}
-	do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: 4, Name: "a", Format: FormatHeld}})
+	do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: 4, Name: "a", Format: FormatPrior}})
 	if a, b := m.Server(1), m.Server(2); !a.Removed || !b.Removed || a.Replaced || b.Replaced {
 		t.Errorf("%+v, %+v", a, b)
 	}

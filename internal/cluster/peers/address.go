@@ -88,22 +88,6 @@ func Unlocated(address string) bool {
 	return host == "" || err == nil && a.IsUnspecified()
 }
 
-// Regreet reconnects to uninitialized servers of an earlier release, because those look for a cluster to join only
-// during a handshake.
-func (p *Peers) Regreet() {
-	p.mu.Lock()
-	var greet []uint64
-	for id, g := range p.extra { // order: each is handled alone
-		if !g.MessagesOnly && p.up[id] && g.Cluster == 0 && !g.Notices && p.host.Meta().Server(id) == nil {
-			greet = append(greet, id)
-		}
-	}
-	p.mu.Unlock()
-	for _, id := range greet {
-		p.Transport.Reconnect(id)
-	}
-}
-
 // locate notes where this server is, and completes where a server says that it is, by the connection over which it greeted.
 func (p *Peers) locate(from *peer.Hello, g *Greeting) {
 	p.ownHost.learn(from.Near)

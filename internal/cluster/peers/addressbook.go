@@ -40,6 +40,8 @@ type addressBook struct {
 	mu       sync.Mutex
 	greeted  map[uint64]announcedAddress
 	reported map[uint64]map[uint64]string // by the reporting peer, then by server
+
+	remembered []*meta.Server // see Remember; guarded by mu
 }
 
 // announcedAddress is the address in a server's latest handshake.
@@ -185,15 +187,31 @@ func (b *addressBook) wanted(now time.Time) []string {
 			}
 		}
 	}
-	if m != nil {
-		for _, s := range m.Servers() {
-			if s.Route != "" && !p.IsUp(s.ID) {
-				all = append(all, s.Route)
-			}
+	for _, s := range b.members(m) {
+		if s.Route != "" && !p.IsUp(s.ID) {
+			all = append(all, s.Route)
 		}
 	}
 	slices.Sort(all)
 	return slices.Compact(all)
+}
+
+// Remember makes this server dial the given members until the meta group is open.
+func (p *Peers) Remember(members []*meta.Server) {
+	b := p.addresses
+	b.mu.Lock()
+	b.remembered = members
+	b.mu.Unlock()
+	b.kick()
+}
+
+func (b *addressBook) members(m *meta.Machine) []*meta.Server {
+	if m != nil {
+		return m.Servers()
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.remembered
 }
 
 // forget drops the addresses learned from a server. seen is the handshake record that the caller examined; if the

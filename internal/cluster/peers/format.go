@@ -42,7 +42,7 @@ func (p *Peers) OfferedFormat() int {
 	if !p.host.Options.HoldFormat {
 		return meta.Format
 	}
-	m, held := p.host.Meta(), max(meta.FormatHeld, p.host.Identity().Format)
+	m, held := p.host.Meta(), max(meta.FormatMin, p.host.Identity().Format)
 	if m == nil {
 		return held
 	}
@@ -62,20 +62,11 @@ func (p *Peers) anyLacks(format int) bool {
 // lowest format recorded for any server, so recording a lower one would disable features that are in use. The server
 // therefore gets the cluster's current format if its build supports it, even if it was started with --hold-format.
 func (p *Peers) FormatToAdmit(g Greeting) int {
-	format := max(meta.FormatBase, g.MetaLatest)
+	format := g.Offered()
 	for format < g.Format() && p.Understands(format+1) {
 		format++
 	}
 	return format
-}
-
-// AgreeOnMeta reports whether every other server announced meta.FormatBase in its latest handshake.
-func (p *Peers) AgreeOnMeta() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return !slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool {
-		return s.ID != p.host.ServerID() && p.extra[s.ID].MetaFormat != meta.FormatBase
-	})
 }
 
 // Lacks reports whether a server's latest handshake showed a build that does not support the format.
@@ -85,6 +76,9 @@ func (p *Peers) Lacks(server uint64, format int) bool {
 	g, ok := p.extra[server]
 	return ok && g.Format() < format
 }
+
+// Offered returns the format that the sender asks the meta group to record for it, and at least meta.FormatMin.
+func (g *Greeting) Offered() int { return max(meta.FormatMin, g.MetaLatest) }
 
 // Format returns the newest format that the sender's build supports.
 func (g *Greeting) Format() int { return max(g.MetaFormat, g.MetaLatest, g.MetaHeld) }

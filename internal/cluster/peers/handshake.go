@@ -30,7 +30,7 @@ type Greeting struct {
 	MetaFormat int `json:"meta_format,omitempty"`
 	// MetaLatest is its format if that is above meta.FormatBase. MetaFormat stays there, since servers of that format test it for equality.
 	MetaLatest int `json:"meta_latest,omitempty"`
-	// MetaHeld is the format that it supports while it holds an earlier one. MetaLatest is then meta.FormatHeld, because
+	// MetaHeld is the format that it supports while it holds an earlier one. MetaLatest is then meta.FormatMin, because
 	// released servers record that field for a server that joins.
 	MetaHeld int `json:"meta_held,omitempty"`
 	// Clock is the sender's wall time in Unix nanoseconds; see host.Clock.
@@ -51,7 +51,7 @@ func (p *Peers) Hello() json.RawMessage {
 	}
 	g.Clock = p.host.Options.WallClock()
 	if p.host.Options.HoldFormat {
-		g.MetaLatest, g.MetaHeld = meta.FormatHeld, meta.Format
+		g.MetaLatest, g.MetaHeld = meta.FormatMin, meta.Format
 	}
 	if m := p.host.Meta(); m != nil {
 		g.Former = m.FormerIDs()

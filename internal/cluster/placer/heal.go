@@ -89,7 +89,7 @@ func (pl *Placer) heal(now time.Time) {
 			if pl.healer.holdsSlot(s, pl.opts.KeepsUp, moves, now) {
 				moving++
 			}
-			if member := neverComes(s, away); member != 0 && pl.peers.AgreeOnMeta() {
+			if member := neverComes(s, away); member != 0 {
 				pl.redirect(s, member)
 			}
 		case s.Config.Storage != api.MemoryStorage && !canMove(s, pl.opts.KeepsUp): // A memory stream needs the plan in order to restart empty.
