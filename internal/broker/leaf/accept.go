@@ -113,7 +113,7 @@ func (c *conn) reject(text string) error {
 }
 
 // checkConnect validates the CONNECT of an inbound leaf connection. It rejects ordinary clients, gateways, invalid
-// cluster names, and servers of this server's own cluster.
+// cluster names, servers of this server's own cluster, and old releases of cleat.
 func (c *conn) checkConnect(connect *wire.LeafConnectJSON) error {
 	switch cluster := c.svc.options().Cluster; {
 	case connect.Lang != "" || connect.Gateway != "":
@@ -122,6 +122,8 @@ func (c *conn) checkConnect(connect *wire.LeafConnectJSON) error {
 		return c.reject("cluster name cannot contain spaces or new lines")
 	case cluster != "" && connect.Cluster == cluster:
 		return c.reject(errSameCluster)
+	case connect.ChecksKeys && !connect.ChecksIncr:
+		return c.reject(errOldRelease)
 	}
 	return nil
 }
@@ -170,7 +172,7 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	c.headers = connect.Headers && !o.NoHeaders
 	c.reportsContent = c.headers && connect.Content
 	c.traces = c.headers && connect.Protocol >= tracingProtocol
-	c.remoteIsCleat = checksKeys(connect.ChecksKeys, connect.Version, connect.Protocol, connect.Compression)
+	c.remoteIsCleat = connect.ChecksKeys
 	c.remoteHasSlack = connect.HeaderSlack
 	c.isolated = connect.Isolate || o.Isolate
 	publish, subscribe := userFilters(id.Permissions)
@@ -179,12 +181,7 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	c.perms.sendKeys = o.NewKeyGuard(c.client.Account(), c.perms.send.deny)
 	if !connect.Hub && !c.remoteIsCleat {
 		c.perms.receiveKeys.Unchecked(c.client, c.beyond.Cluster)
-	}
-	if !connect.Hub && !connect.ChecksLocks {
 		c.perms.receiveKeys.RefuseLocks()
-	}
-	if !connect.Hub && !connect.ChecksIncr {
-		c.perms.receiveKeys.DistrustIncrements()
 	}
 	c.closeDuplicates()
 	c.client.Send(nil, string(c.infoLine(&wire.LeafInfoJSON{
@@ -193,13 +190,6 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	})))
 	c.start(connect.JetStream)
 	c.takeOver(connect.ServerID)
-}
-
-// checksKeys reports whether a remote server authorizes the keys in its users' $JS.API.CLEAT requests. cleat 0.3 does
-// so without declaring it. It is recognized by its protocol level, which earlier releases lack, and by not negotiating
-// compression, which nats-server does.
-func checksKeys(declared bool, version string, protocol int, compression string) bool {
-	return declared || version == "2.15.0" && protocol == tracingProtocol && compression == ""
 }
 
 // infoLine completes i with this server's details and encodes it.

@@ -30,6 +30,10 @@ const (
 	errWrongPort   = "attempted to connect to leaf node port"
 )
 
+// errOldRelease refuses a cleat server that claims to check its users' requests, but passes increments on unchecked.
+// Both ends log it.
+const errOldRelease = "a server of this leaf connection runs a cleat release before 0.9; upgrade it to 0.11 or later"
+
 // conn is one leaf connection, inbound or outbound.
 type conn struct {
 	svc    *Service
@@ -63,7 +67,7 @@ type conn struct {
 	headers        bool
 	traces         bool // the remote supports message tracing
 	reportsContent bool // see contentQueues
-	remoteIsCleat  bool // the remote is cleat 0.3 or later
+	remoteIsCleat  bool // the remote authorizes the keys in its users' $JS.API.CLEAT requests
 	remoteHasSlack bool // see headerSlack
 	remotePayload  int  // the remote's max_payload; 0 if it is unknown, as on an inbound connection
 	opened         time.Time

@@ -31,12 +31,15 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	if err != nil {
 		return err
 	}
+	if info.ChecksKeys && !info.ChecksIncr {
+		return errors.New(errOldRelease)
+	}
 	c.nonce = info.Nonce
 	c.remoteName, c.remoteDomain = cmp.Or(info.ServerName, info.ServerID), info.Domain
 	c.headers = info.Headers && !o.NoHeaders
 	c.reportsContent = c.headers && info.Content
 	c.traces = c.headers && info.Proto >= tracingProtocol
-	c.remoteIsCleat = checksKeys(info.ChecksKeys, info.Version, info.Proto, info.Compression)
+	c.remoteIsCleat = info.ChecksKeys
 	c.remoteHasSlack = info.HeaderSlack
 	c.dialer.discover(info.LeafURLs)
 	line, err := c.connectLine(u)
@@ -62,12 +65,7 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	c.perms.sendKeys, c.perms.receiveKeys = o.NewKeyGuard(a, r.DenyExports), o.NewKeyGuard(a, c.perms.receive.deny)
 	if r.Hub && !c.remoteIsCleat {
 		c.perms.receiveKeys.Unchecked(c.client, c.beyond.Cluster)
-	}
-	if r.Hub && !info.ChecksLocks {
 		c.perms.receiveKeys.RefuseLocks()
-	}
-	if r.Hub && !info.ChecksIncr {
-		c.perms.receiveKeys.DistrustIncrements()
 	}
 	c.start(info.JetStream)
 	return nil

@@ -259,7 +259,4 @@ type KeyGuard interface {
 
 	// RefuseLocks declares that the remote server does not authorize its users' lock requests.
 	RefuseLocks()
-
-	// DistrustIncrements declares that the remote server does not know increments.
-	DistrustIncrements()
 }

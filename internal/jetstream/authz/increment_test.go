@@ -49,14 +49,9 @@ func testNeedsBothReadAndWrite(t *testing.T, request string) {
 
 func TestIncrementOverLeafConnections(t *testing.T) {
 	const request = "$JS.hub.API." + api.IncrementSubject + "b."
-	var old, unchecked Link
-	old.DistrustIncrements()
-	if old.Admit(request+"k", nil, nil).Refused || !old.Admit(api.Prefix+api.IncrementSubject+"b.k", nil, nil).Refused {
-		t.Error("a leaf node of 0.8 must be refused exactly the increments without a domain")
-	}
-	old.RefuseLocks()
+	var unchecked Link
 	unchecked.Unchecked(clientWith(t, nil), "edge")
-	if !old.Admit(request+"k", nil, nil).Refused || !unchecked.Admit(request+"k", nil, nil).Refused {
+	if !unchecked.Admit(request+"k", nil, nil).Refused {
 		t.Error("a leaf node that does not check increments may send one")
 	}
 	denying := NewLink(broker.New().Account("$G"), []string{"$JS.hub.API.$KV.b.fixed", "$JS.hub.API.DIRECT.GET.KV_b.$KV.b.secret"})

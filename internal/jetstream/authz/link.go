@@ -27,7 +27,7 @@ type Link struct {
 	unchecked string
 	user      Sender
 
-	refusesLocks, distrustsIncrements bool
+	refusesLocks bool
 }
 
 // NewLink returns the Link for a leaf connection of an account, with the given deny list. Invalid entries match
@@ -56,24 +56,11 @@ func (l *Link) Unchecked(c *broker.Client, cluster string) {
 // RefuseLocks marks the link as receiving from a leaf node that has not declared that it checks lock requests.
 func (l *Link) RefuseLocks() { l.refusesLocks = true }
 
-var errLocksUnchecked = api.ErrLockUnsupported.With("the leaf node does not check its users' lock requests; upgrade it to cleat 0.6")
-
-// DistrustIncrements marks the link as receiving from a leaf node that does not know increments.
-func (l *Link) DistrustIncrements() { l.distrustsIncrements = true }
-
-// missesIncrement reports whether r is an increment that an older cleat leaf node has passed on without a check. cleat
-// 0.6 to 0.8 refuse it to a restricted user only if it names a domain.
-func (l *Link) missesIncrement(r *Request) bool {
-	return l.distrustsIncrements && l.unchecked == "" && r.kind != nil && r.reveals() && (l.refusesLocks || r.prefix == api.Prefix)
-}
-
-// errIncrementsUnchecked has the code on which clients fall back to standard requests.
-var errIncrementsUnchecked = &api.Error{Code: 412, ErrCode: api.ErrRequiredAPILevel.ErrCode,
-	Description: "the leaf node does not check its users' increments; upgrade it"}
+var errLocksUnchecked = api.ErrLockUnsupported.With("the leaf node does not check its users' lock requests; use cleat 0.11 or later as the leaf node")
 
 // Admit authorizes a message that is about to cross the link. The caller has checked its subject against the deny list.
 func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
-	if l.by.rights == nil && (l.unchecked == "" && !l.refusesLocks && !l.distrustsIncrements || !strings.Contains(subj, ".CLEAT.")) {
+	if l.by.rights == nil && (l.unchecked == "" && !l.refusesLocks || !strings.Contains(subj, ".CLEAT.")) {
 		return v
 	}
 	r, ok := Parse(subj, hdr, body)
@@ -85,9 +72,6 @@ func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
 	refused := by.Decide(&r)
 	if l.refusesLocks && strings.HasPrefix(r.subject, api.Prefix+api.LockSubject) {
 		refused = errLocksUnchecked
-	}
-	if l.missesIncrement(&r) {
-		refused = errIncrementsUnchecked
 	}
 	if refused == nil && l.unchecked != "" && r.extension() {
 		refused = l.fromUnchecked(&r)
