@@ -14,7 +14,7 @@ import (
 // Every increment restarts the key's TTL: the given [TTL], or else its own. A key on a lease stays on it.
 //
 // Increment never repeats a request that got no reply; it returns [ErrUnknownOutcome]. It needs one request, however
-// many clients change the key. On nats-server and on cleat 0.8 or earlier, it falls back to compare-and-swap.
+// many clients change the key. On nats-server, it falls back to compare-and-swap.
 func (b *Bucket) Increment(ctx context.Context, key string, amount int64, options ...IncrementOption) (value int64, revision uint64, err error) {
 	s := settingsOf(options)
 	q := api.IncrementRequest{Amount: &amount}

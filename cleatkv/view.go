@@ -17,7 +17,7 @@ import (
 
 // View is a copy of the keys that match a filter, which follows the bucket until [View.Close]. It never shows a part of
 // a transaction. It catches up after an outage, a skip or a restore, and keeps its last snapshot meanwhile. The server
-// also reports keys that expire or are purged without a delete marker. On nats-server and on cleat before 0.6, the view
+// also reports keys that expire or are purged without a delete marker. On nats-server, the view
 // polls for those, and drops them within a minute.
 //
 // Each change copies the index of the keys, so a view suits configuration and service lists rather than large buckets.

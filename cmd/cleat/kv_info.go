@@ -107,10 +107,10 @@ type bucketInfo struct {
 func (r *clientRun) bucketInfo(ctx context.Context, bucket string) (*bucketInfo, error) {
 	info, subject := new(bucketInfo), "STREAM.INFO."+kv.StreamName(bucket)
 	err := r.Request(ctx, subject, api.StreamInfoRequest{KeyCounts: true}, info)
-	if natskv.HasCode(err, api.ErrInvalidJSON.ErrCode) { // The server is nats-server, or cleat before 0.5.
+	if natskv.HasCode(err, api.ErrInvalidJSON.ErrCode) { // The server is nats-server.
 		err = r.Request(ctx, subject, api.StreamInfoRequest{}, info)
 		if info.Config.Metadata[api.MetadataCompactAfter] != "" {
-			note("warning: the server ignores " + api.MetadataCompactAfter + ", which needs version 0.5 of cleat")
+			note("warning: the server ignores " + api.MetadataCompactAfter + ", which needs cleat")
 		}
 	}
 	return info, kvclient.Explain(err, bucket, "")

@@ -105,5 +105,5 @@ func whyUnknown(b *natskv.Bucket) string {
 	if b.Info.Config.Mirror != nil || len(b.Info.Config.Sources) > 0 {
 		return "only its origin knows when a copied key expires"
 	}
-	return "the server does not report the remaining time: it is not cleat 0.9 or later, or the bucket's leader did not report the key's lease"
+	return "the server does not report the remaining time: it is not cleat, or the bucket's leader did not report the key's lease"
 }

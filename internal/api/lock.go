@@ -97,9 +97,6 @@ type LockWaitRequest struct {
 }
 
 // LockReleaseRequest gives up a lock or a place in its queue.
-//
-// Release 0.6 refuses Token, Final and Force with ErrInvalidJSON. Until an upgrade from it is complete, newer servers
-// ignore Token and Final, and refuse Force with ErrLockUnsupported.
 type LockReleaseRequest struct {
 	ID string `json:"id"`
 

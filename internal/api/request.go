@@ -109,7 +109,7 @@ type StreamInfoRequest struct {
 	SubjectsFilter string `json:"subjects_filter,omitempty"`
 	KeyCounts      bool   `json:"key_counts,omitempty"` // cleat only; asks for StreamInfo.KeyCounts
 
-	// Events asks for the events that concern SubjectsFilter, instead of its subjects. Servers before 0.6 refuse it.
+	// Events asks for the events that concern SubjectsFilter, instead of its subjects.
 	Events bool `json:"cleat_events,omitempty"`
 }
 

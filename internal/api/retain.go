@@ -94,14 +94,13 @@ type ReadAtRequest struct {
 	// refuse it.
 	MaxBytes int `json:"max_bytes,omitempty"`
 
-	// Before selects the state just before this revision, or before its whole transaction. Servers before 0.8 refuse it.
+	// Before selects the state just before this revision, or before its whole transaction.
 	Before uint64 `json:"before,omitempty"`
 
 	// Changes asks for every revision that the bucket or its retention window holds, instead of one state. Time or Ago
 	// then excludes the revisions that were stored earlier.
 	Changes *RevisionRange `json:"changes,omitempty"`
 	// Last limits Changes to this many of the newest, which are listed newest first. It needs no retention window.
-	// Servers before 0.5 refuse it.
 	Last int `json:"last,omitempty"`
 }
 
@@ -135,14 +134,13 @@ type ReadAtResponse struct {
 	Entries  []PastEntry `json:"entries"`
 	Next     string      `json:"next,omitempty"` // absent on the last page
 
-	// Transaction wrote Revision. Only the first page of a past state has it, and servers before 0.7 omit it.
+	// Transaction wrote Revision. Only the first page of a past state has it.
 	Transaction *Transaction `json:"transaction,omitempty"`
 
 	// Remaining answers a request for Changes with the range of the next page. After the last page, From exceeds To.
-	// Servers before 0.4 omit it.
 	Remaining *RevisionRange `json:"remaining,omitempty"`
 	// Missing answers a request for Changes with the ranges of this page in which changes may be missing, oldest first.
-	// Each lies between two entries, or at an end. It is nil only if the server is older than 0.8.
+	// Each lies between two entries, or at an end.
 	Missing []RevisionRange `json:"missing,omitzero"`
 
 	// OldestRevision is the oldest revision that can still be read in the retention window. If the window is empty, it
@@ -166,7 +164,7 @@ type PastEntry struct {
 
 	// Only a list of changes has these fields.
 	Purge      bool    `json:"purge,omitempty"`  // the delete marker is that of a purge or an expiry
-	Expiry     bool    `json:"expiry,omitempty"` // it is that of an expiry; servers before 0.8 omit it
+	Expiry     bool    `json:"expiry,omitempty"` // it is that of an expiry
 	Writer     *Writer `json:"writer,omitempty"`
 	Message    string  `json:"message,omitempty"`
 	WrittenTTL string  `json:"written_ttl,omitempty"` // the Nats-TTL header

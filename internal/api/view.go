@@ -5,7 +5,7 @@ import "encoding/json"
 const (
 	// MetadataView is the consumer metadata with which cleat's own watchers ask to be told of missed deletes. Its value is
 	// the View that a resume continues, or the zero View. If such a watcher skips changes that may include a delete, the
-	// server breaks its consumer sequence, so that it resumes. Servers before 0.8 ignore it.
+	// server breaks its consumer sequence, so that it resumes.
 	MetadataView = "cleat.view"
 	// MetadataWatchStart answers MetadataView with a WatchStart, in the reply to the create request only.
 	MetadataWatchStart = "cleat.watch_start"

@@ -58,7 +58,7 @@ func (b *Bucket) purgeMarker(ctx context.Context, marker *Entry, now time.Time) 
 		// the key may be written just after the check below.
 		return nil
 	}
-	// Before 0.5, the purge of a key that is no longer deleted also erases its values in the retention window.
+	// A key that has been written again keeps its history.
 	if last, err := b.Last(ctx, marker.Key); err != nil || last.Exists() || last.Revision != marker.Revision {
 		return err
 	}

@@ -23,7 +23,7 @@ const (
 type Edit func(*jetstream.StreamInfo) (jetstream.StreamConfig, error)
 
 // EditBucket replaces a bucket's configuration with the result of edit, which runs again if another client changes the
-// configuration first. Older servers and nats-server cannot detect that, so there the last update wins.
+// configuration first. nats-server cannot detect that, so there the last update wins.
 func (a API) EditBucket(ctx context.Context, bucket string, edit Edit) error {
 	for attempt := 1; ; attempt++ {
 		err := a.editOnce(ctx, kv.StreamName(bucket), edit)
@@ -49,17 +49,15 @@ func (a API) editOnce(ctx context.Context, stream string, edit Edit) error {
 	if err != nil {
 		return err
 	}
-	if read.History != nil { // The server is cleat 0.5 or later, although others in its cluster may not be.
-		request := struct {
-			jetstream.StreamConfig
-			Expected json.RawMessage `json:"cleat_expected"`
-		}{cfg, read.Exact}
-		if err := a.Request(ctx, "STREAM.UPDATE."+stream, request, nil); !HasCode(err, api.ErrInvalidJSON.ErrCode) {
-			return err
-		}
+	if read.History == nil {
+		_, err = a.UpdateStream(ctx, cfg)
+		return err
 	}
-	_, err = a.UpdateStream(ctx, cfg)
-	return err
+	request := struct {
+		jetstream.StreamConfig
+		Expected json.RawMessage `json:"cleat_expected"`
+	}{cfg, read.Exact}
+	return a.Request(ctx, "STREAM.UPDATE."+stream, request, nil)
 }
 
 // EnableKeyTTLs turns on per-key TTLs if api.StreamConfig.KeyTTLsOnDemand permits it, and reports whether they are on.

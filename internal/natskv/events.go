@@ -6,8 +6,8 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Events returns the bucket's recorded edits, and the stream purges that concern a filter, oldest first. Older servers
-// and nats-server record none.
+// Events returns the bucket's recorded edits, and the stream purges that concern a filter, oldest first. nats-server
+// records none.
 func (b *Bucket) Events(ctx context.Context, filter string) ([]api.BucketEvent, error) {
 	if !b.reportsHistory {
 		return nil, nil
@@ -21,8 +21,5 @@ func (a API) Events(ctx context.Context, stream, filter string) ([]api.BucketEve
 		Events []api.BucketEvent `json:"cleat_events"`
 	}
 	err := a.Request(ctx, "STREAM.INFO."+stream, &api.StreamInfoRequest{SubjectsFilter: filter, Events: true}, &reply)
-	if HasCode(err, api.ErrInvalidJSON.ErrCode) {
-		return nil, nil
-	}
 	return reply.Events, err
 }

@@ -62,7 +62,7 @@ func (b *Bucket) requestPast(ctx context.Context, filter string, req api.ReadAtR
 }
 
 // ErrNoChanges means that the server cannot list the changes in a retention window.
-var ErrNoChanges = errors.New("the server cannot list retained revisions; upgrade all servers to cleat 0.4")
+var ErrNoChanges = errors.New("the server cannot list retained revisions; upgrade all servers to cleat 0.11 or later")
 
 // Retains reports whether the bucket has a retention window.
 func (b *Bucket) Retains() bool { return b.Info.Config.Metadata[api.MetadataRetain] != "" }
@@ -125,14 +125,14 @@ func (b *Bucket) ChangePages(ctx context.Context, filter string, req api.ReadAtR
 	}
 }
 
-// ChangesPage returns one page of Changes. Its Remaining is not nil.
+// ChangesPage returns one page of Changes. Its Remaining and Missing are not nil.
 func (b *Bucket) ChangesPage(ctx context.Context, filter string, req api.ReadAtRequest) (page api.ReadAtResponse, err error) {
 	if !kv.ValidPattern(filter) {
 		return page, jetstream.ErrInvalidKey
 	}
 	err = b.requestPast(ctx, filter, req, &page)
 	if Classify(err) != ClassNoResponder && NoSuchRequest(err) && !Denied(err) || HasCode(err, api.ErrInvalidJSON.ErrCode) ||
-		err == nil && page.Remaining == nil {
+		err == nil && (page.Remaining == nil || page.Missing == nil) {
 		err = ErrNoChanges
 	}
 	return page, err

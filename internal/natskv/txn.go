@@ -66,10 +66,7 @@ func (b *Bucket) Origin(ctx context.Context) (_ *Bucket, err error) {
 func (b *Bucket) Commit(ctx context.Context, ops []Op) (revision uint64, err error) {
 	if b.reportsHistory {
 		revision, err = b.commit(ctx, members(ops))
-	}
-	// An older server in the same cluster, or a held format, refuses the batch. So does the limit on its length there.
-	if !b.reportsHistory || HasCode(err, api.ErrAtomicDisabled.ErrCode, api.ErrExpectedStream.ErrCode) ||
-		HasCode(err, api.ErrAtomicTooLarge.ErrCode) && len(ops) == batchLengthMax {
+	} else {
 		revision, err = b.commitStandard(ctx, ops)
 	}
 	switch {
@@ -90,9 +87,6 @@ func (b *Bucket) Commit(ctx context.Context, ops []Op) (revision uint64, err err
 	return revision, err
 }
 
-// batchLengthMax is the server's limit on the writes in a batch. Older servers apply it to all messages.
-const batchLengthMax = 1000
-
 func writes(op Op) bool { return !op.CheckOnly }
 
 // member is one message of an atomic batch.
@@ -103,22 +97,16 @@ type member struct {
 
 // members converts steps to messages. The checks are published to a key that the transaction writes, because the user
 // may lack permission to publish to theirs.
-//
-// An older server would report api.Absent as a conflict. A batch that uses it therefore starts with a check, if
-// necessary an empty one, which such a server refuses with a distinct error.
 func members(ops []Op) []member {
 	var checks, stores []member
-	carrier := Op{Key: ops[max(0, slices.IndexFunc(ops, writes))].Key, CheckOnly: true}
+	carrier := ops[max(0, slices.IndexFunc(ops, writes))].Key
 	for _, op := range ops {
 		if op.CheckOnly {
-			check := Op{Key: carrier.Key, CheckOnly: true, Revision: op.Revision, Absent: op.Absent, NoPutsAfter: op.NoPutsAfter}
+			check := Op{Key: carrier, CheckOnly: true, Revision: op.Revision, Absent: op.Absent, NoPutsAfter: op.NoPutsAfter}
 			checks = append(checks, member{check, op.Key})
 		} else {
 			stores = append(stores, member{Op: op})
 		}
-	}
-	if checks == nil && slices.ContainsFunc(ops, func(op Op) bool { return op.Absent }) {
-		checks = []member{{Op: carrier}}
 	}
 	return append(checks, stores...)
 }

@@ -24,7 +24,7 @@ func (b *Bucket) HasBatches() bool {
 	return b.reportsHistory || b.Info.Config.AllowAtomicPublish || level >= 2
 }
 
-// commitStandard is Commit for nats-server, and for cleat before cluster format 12.
+// commitStandard is Commit for nats-server.
 func (b *Bucket) commitStandard(ctx context.Context, ops []Op) (revision uint64, err error) {
 	if slices.ContainsFunc(ops, func(op Op) bool { return op.NativeCheck }) {
 		return 0, ErrNoNativeChecks
@@ -54,11 +54,7 @@ func (b *Bucket) CommitWithCarriedChecks(ctx context.Context, ops []Op) (uint64,
 	if err != nil {
 		return 0, err
 	}
-	revision, err := b.commit(ctx, standardMembers(ops))
-	if HasCode(err, api.ErrAtomicDisabled.ErrCode) {
-		return b.commitStandard(ctx, ops)
-	}
-	return revision, err
+	return b.commit(ctx, standardMembers(ops))
 }
 
 // allowAtomic enables atomic batches on the bucket if necessary.

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// This file has the fallback of views for servers without the feed: nats-server, and cleat before 0.6.
+// This file has the fallback of views for nats-server, which has no feed.
 
 const (
 	// checkInterval is how often a view asks whether keys have gone without a marker. It asks more often if the bucket

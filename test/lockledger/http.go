@@ -47,11 +47,7 @@ func (r runner) overHTTP() func() {
 
 func (c *httpContender) turn() {
 	lock := fmt.Sprintf("locks/%s/%s?id=%s", c.bucket, c.Key, rand.Text())
-	defer func() { // If the release fails, the lock expires.
-		if c.send(c.ctx, c.TTL, http.MethodDelete, lock+"&final", "").status == http.StatusBadRequest { // 0.6
-			c.send(c.ctx, c.TTL, http.MethodDelete, lock, "")
-		}
-	}()
+	defer c.send(c.ctx, c.TTL, http.MethodDelete, lock+"&final", "") // If the release fails, the lock expires.
 	var grant httpReply
 	for grant.status != http.StatusOK || c.remaining(grant) <= 0 {
 		if !loop.Sleep(c.ctx, 100*time.Millisecond) {

@@ -72,7 +72,6 @@ type job struct {
 	lineage   api.Lineage
 
 	replaceEmpty bool
-	deadlines    bool // a message was sent whose expiry older servers may get wrong
 }
 
 // Restore creates streams from the backups. It creates nothing until it has checked all stream names and all required
@@ -106,6 +105,9 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 			done = append(done, r)
 			continue
 		}
+		if errors.Is(err, errOldServer) {
+			return done, err
+		}
 		failed, causes = append(failed, kv.Label(j.config.Name)), append(causes, j.explain(err))
 		if len(jobs) > 1 {
 			o.Notify("warning: " + causes[len(causes)-1].Error())
@@ -134,9 +136,6 @@ func (s *Store) run(ctx context.Context, server source, j *job, o *RestoreOption
 	}
 	r.NextRevision = new(j.last + 1)
 	r.Messages, err = s.send(ctx, server, j, o.Notify)
-	if errors.Is(err, errLimitNotRaised) {
-		r.Messages, err = s.sendRaised(ctx, server, j, o.Notify)
-	}
 	if err != nil {
 		return r, err
 	}
@@ -145,7 +144,6 @@ func (s *Store) run(ctx context.Context, server source, j *job, o *RestoreOption
 			o.Notify(kvclient.RaisedLimit(j.config.Name, j.config.MaxBytes, info.Config.MaxBytes))
 		}
 	}
-	o.warnOfOlderServers(ctx, server, j)
 	return r, nil
 }
 
@@ -200,6 +198,9 @@ func (s *Store) prepare(ctx context.Context, server source, o *RestoreOptions) (
 	now := time.Now()
 	if p, err := server.origin(ctx); err == nil && !p.Origin.Time.IsZero() { // Listing streams may not be permitted.
 		now, o.account = p.Origin.Time, p.Origin.Account
+		if err := server.RefuseOldFormat(ctx, "a restore"); err != nil {
+			return nil, nil, err
+		}
 	}
 	if o.Ago != nil {
 		o.To = now.Add(-*o.Ago).UTC()
@@ -295,9 +296,8 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 	case info.Config.Restoring():
 		return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("another restore of %s is in progress", label),
 			Hints: []string{"if that restore was interrupted, try again in a minute or delete the stream"}}
-	case j.replaceEmpty && unwritten(info) && info.History == nil:
-		return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s already exists, and --replace-empty needs cleat 0.5 or later on the servers", label),
-			Hints: []string{"stop its applications, delete it and restore again"}}
+	case j.replaceEmpty && unwritten(info) && info.Applied == nil:
+		return nil, errOldServer
 	case j.replaceEmpty && unwritten(info):
 		return j, nil
 	case j.replaceEmpty && !o.SkipExisting:
@@ -354,7 +354,8 @@ func (s *Store) load(ctx context.Context, j *job, c *catalog, o *RestoreOptions)
 		return err
 	}
 	if st.sources.unknown && len(j.config.Sources) > 0 {
-		o.warnOfSources(j, "the backup lacks")
+		o.Notify(fmt.Sprintf("warning: the backup lacks the positions of the sources of %s, so they may copy old values over its newer ones; "+
+			"a restore with --as NEW has no sources", kv.Label(j.name)))
 	}
 	if j.erased > 0 {
 		o.Notify(fmt.Sprintf("warning: %s lacks %s that a later purge erased before the backup received them",

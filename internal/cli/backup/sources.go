@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -9,7 +8,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -17,7 +15,7 @@ import (
 // restored stream would copy its origins' old values over its own newer ones.
 type sourcePositions map[string]api.SourcePosition
 
-// positionsIn returns the positions that a server reports. Servers up to 0.4 report none.
+// positionsIn returns the positions that a server reports.
 func positionsIn(info *api.StreamInfo) sourcePositions {
 	all := sourcePositions{}
 	for i, s := range info.Sources {
@@ -59,12 +57,6 @@ func (r *sourceReplay) finish(f *file, whole bool) {
 	if whole {
 		maps.Copy(r.positions, f.Sources)
 	}
-}
-
-// warnOfSources says that the sources of a restored stream do not continue where they were.
-func (o *RestoreOptions) warnOfSources(j *job, why string) {
-	o.Notify(fmt.Sprintf("warning: %s the positions of the sources of %s, so they may copy old values over its newer ones; "+
-		"a restore with --as NEW has no sources", why, kv.Label(j.name)))
 }
 
 // copiesFirst moves each job ahead of the jobs of its sources. Otherwise an empty stream that is to be replaced would

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -30,9 +30,7 @@ func (s *Store) measure(ctx context.Context, j *job, st *state) error {
 	})
 }
 
-func (j *job) exceedsLimit() bool {
-	return j.config.MaxBytes > 0 && j.bytes > uint64(j.config.MaxBytes)
-}
+var errOldServer = kvclient.OldServerError("a restore")
 
 // send uploads a stream to the server as one archive. If the archive is incomplete, the server deletes the partly
 // restored stream.
@@ -41,16 +39,14 @@ func (s *Store) send(ctx context.Context, server source, j *job, notify func(str
 	state := &api.StreamState{LastSeq: j.last, Bytes: j.bytes, Consumers: len(j.consumers)}
 	request := &api.StreamRestoreRequest{Config: j.config, State: *state, ReplaceEmpty: j.replaceEmpty}
 	err = server.request(ctx, "STREAM.RESTORE."+j.config.Name, request, &to)
-	if j.replaceEmpty && isError(err, api.ErrInvalidJSON) { // An older server can still restore under a free name.
-		request.ReplaceEmpty = false
-		err = server.request(ctx, "STREAM.RESTORE."+j.config.Name, request, &to)
-	}
 	if err != nil {
 		return 0, err
 	}
 	err = server.API().Upload(ctx, to.DeliverSubject, func(out *bufio.Writer) (err error) {
-		if j.exceedsLimit() && to.MaxBytes == 0 {
-			return errLimitNotRaised
+		// A server that does not report Applied would also ignore the deadlines, and drop messages at the size limit.
+		info, err := server.info(ctx, j.config.Name)
+		if err == nil && info.Applied == nil {
+			return errOldServer
 		}
 		sent, err = s.writeArchive(ctx, out, state, j, notify)
 		return err
@@ -83,7 +79,6 @@ func (s *Store) writeArchive(ctx context.Context, out *bufio.Writer, state *api.
 			return nil
 		}
 		sent++
-		j.deadlines = j.deadlines || m.Expires != 0 || j.config.MaxMsgsPerSubject != 1 && header.Has(m.Header, header.TTL)
 		return w.Message(j.adaptMessage(m))
 	})
 	if err != nil {

@@ -76,8 +76,7 @@ func (s *Server) setHealth(h *monitor.Healthz, visible func(account string) bool
 }
 
 // Check returns the user's view of the cluster and the problems in it. An ordinary account's view lacks the health of
-// the servers, so Check asks the server for the problems, unless it is of an older release or the user lacks
-// permission.
+// the servers, so Check asks the server for the problems, unless the user lacks permission.
 func (c Client) Check(ctx context.Context, want Expectations) (*View, []Problem, error) {
 	v, err := c.Fetch(ctx)
 	switch {

@@ -53,8 +53,7 @@ func (g *Group) name() StreamName {
 }
 
 // ProbeDisks asks every server in the view for an fsync, because an idle replica looks current even if its disk hangs.
-// OKToStop does not count on the servers that fail. An older release ignores the request for an fsync, but reports a
-// stall that a write has revealed.
+// OKToStop does not count on the servers that fail.
 func (c Client) ProbeDisks(ctx context.Context, v *View) {
 	var all sync.WaitGroup
 	for _, s := range v.Servers {
@@ -110,8 +109,6 @@ func (v *View) trailing(later *View) (behind []*api.PeerInfo) {
 // OKToStop reports whether every replicated group keeps a caught-up quorum without the named server. forGood means that
 // the server will not return; a stream whose only replica is on it then blocks the stop too. Streams that are already
 // lost are ignored.
-//
-// It uses only fields that older server versions also report, so it works during a rolling upgrade.
 func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 	if !v.System {
 		return nil, notSystem()

@@ -15,8 +15,7 @@ import (
 )
 
 // CheckRemoval returns an error if the server cannot be removed, or if that would lose data and acceptLoss is false.
-// The server makes the final decision; this check comes before the confirmation prompt, and also protects clusters
-// whose servers are too old to check for data loss.
+// The server makes the final decision; this check comes before the confirmation prompt.
 func (v *View) CheckRemoval(name string, acceptLoss bool) error {
 	switch {
 	case !v.System:
@@ -40,14 +39,7 @@ func (v *View) CheckRemoval(name string, acceptLoss bool) error {
 // Remove removes a server of v from the cluster. It returns once the server has lost its vote in the meta group.
 func (c Client) Remove(ctx context.Context, v *View, name string, acceptLoss bool) error {
 	const subject = jetstream.DefaultAPIPrefix + "SERVER.REMOVE"
-	// Set AcceptDataLoss only in a second request, after the server has refused the removal as unsafe. Older servers
-	// reject that field, but they do not check for data loss, so they never need the second request.
-	req := api.RemovalRequest{ServerRemoveRequest: v.removal(name)}
-	err := c.change(ctx, subject, req)
-	if stillNeeded(err) && acceptLoss {
-		req.AcceptDataLoss = true
-		err = c.change(ctx, subject, req)
-	}
+	err := c.change(ctx, subject, api.RemovalRequest{ServerRemoveRequest: v.removal(name), AcceptDataLoss: acceptLoss})
 	if stillNeeded(err) {
 		return &cli.Error{Code: cli.ExitConflict, Err: errors.New(strings.TrimPrefix(err.Error(), refusedRemoval))}
 	}

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
@@ -16,10 +14,6 @@ import (
 // UpgradeStatus returns the cluster's format and each server's.
 func (c Client) UpgradeStatus(ctx context.Context) (*api.UpgradeStatus, error) {
 	status, err := c.upgrade(ctx, "STATUS")
-	if errors.Is(err, nats.ErrNoResponders) {
-		return nil, &cli.Error{Code: cli.ExitConflict, Err: errors.New("this server is too old to report the cluster format"),
-			Hints: []string{"connect to a server that is already upgraded"}}
-	}
 	if err == nil {
 		raiseLatest(status)
 	}

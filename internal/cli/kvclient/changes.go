@@ -85,7 +85,7 @@ func (o *ChangeOptions) listBackward(ctx context.Context, b *natskv.Bucket, filt
 		for i := range page.Entries {
 			last = append(last, pastEntry(b.Name, &page.Entries[i]))
 		}
-		o.addMissing(&gaps, b, filter, page)
+		gaps.Add(page.Missing...)
 		return nil
 	})
 	if err != nil {
@@ -116,7 +116,7 @@ func (c Client) Changes(ctx context.Context, b *natskv.Bucket, filter string, o 
 	gaps := Gaps{Report: o.OnGap, History: b.History}
 	if o.Retained && b.Retains() {
 		err = o.pages(ctx, b, filter, o.request(), func(page *api.ReadAtResponse) error {
-			o.addMissing(&gaps, b, filter, page)
+			gaps.Add(page.Missing...)
 			for i := range page.Entries {
 				gaps.Reach(page.Entries[i].Revision)
 				if err := fn(pastEntry(b.Name, &page.Entries[i])); err != nil {

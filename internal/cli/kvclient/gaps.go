@@ -4,6 +4,8 @@ import (
 	"math"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Gaps places the ranges of revisions that a list of changes may lack between its entries.
@@ -12,12 +14,21 @@ type Gaps struct {
 	History *api.History            // of the bucket; the revisions that it skipped are no gap
 
 	pending []api.RevisionRange // oldest first
-	guessed bool                // pending is not the server's answer; see guess
-	oneKey  bool                // the guess ends with the first entry
+	oneKey  bool                // pending is a guess, which ends with the first entry
 }
 
 // Add appends ranges that follow the earlier ones.
 func (g *Gaps) Add(ranges ...api.RevisionRange) { g.pending = append(g.pending, ranges...) }
+
+// guess is for a list of the stored history, which is read with a watch. It assumes that any unlisted revision in
+// [from, to] may be missing, unless the bucket has never removed one. One key loses its oldest revisions first.
+func (g *Gaps) guess(b *natskv.Bucket, filter string, from, to uint64) {
+	first, state := max(b.Info.Config.FirstSeq, 1), &b.Info.State
+	g.oneKey = !subject.HasWildcard(filter)
+	if from = max(from, first); from <= to && (state.FirstSeq > first || state.NumDeleted > 0) {
+		g.Add(api.RevisionRange{From: from, To: to})
+	}
+}
 
 // Reach reports the gap before the entry that is listed next.
 func (g *Gaps) Reach(revision uint64) {

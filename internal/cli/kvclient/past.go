@@ -139,24 +139,8 @@ func (c Past) notRetained(ctx context.Context, b *natskv.Bucket, filter string) 
 		Hints: append(c.unknownHints(ctx, b, filter), "retain past revisions from now on: cleat kv edit "+c.Bucket+" --retain 24h")}
 }
 
-// request calls send, which reads the bucket at c.At. It repeats that once if the server does not know Before.
-func (c Past) request(ctx context.Context, b *natskv.Bucket, filter string, send func() error) error {
-	err := send()
-	if c.At.req.Before == 0 || !natskv.HasCode(err, api.ErrInvalidJSON.ErrCode) {
-		return err
-	}
-	if err := c.resolveBefore(ctx, b, filter); err != nil {
-		return err
-	}
-	return send()
-}
-
-func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) (entries []api.PastEntry, err error) {
-	var txn *api.Transaction
-	err = c.request(ctx, b, filter, func() (err error) {
-		entries, txn, err = b.ReadAt(ctx, filter, &c.At.req)
-		return err
-	})
+func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.PastEntry, error) {
+	entries, txn, err := b.ReadAt(ctx, filter, &c.At.req)
 	c.At.addRead(txn)
 	var refused *jetstream.APIError
 	switch answered := errors.As(err, &refused); {
@@ -168,6 +152,8 @@ func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) (entrie
 		return nil, e
 	case answered && uint16(refused.ErrorCode) == api.ErrNotRetained.ErrCode:
 		return nil, c.notRetained(ctx, b, filter)
+	case answered && uint16(refused.ErrorCode) == api.ErrInvalidJSON.ErrCode:
+		return nil, OldServerError("reading that moment")
 	case natskv.NoSuchRequest(err) && !natskv.Denied(err):
 		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support retention windows"),
 			Hints: c.unknownHints(ctx, b, filter)}

@@ -161,7 +161,7 @@ func (c Past) unknownHints(ctx context.Context, b *natskv.Bucket, filter string)
 	if s.hidesChanges() {
 		hints = append(hints, s.doubt(revision), "first look for the mistake in a backup: "+cli.Words(kvCommand("log", b.Name, filter, fromBackup...)...))
 	}
-	inWindow := b.Retains() && s.next > 0 && c.knowsBefore(ctx, b, filter, s.next)
+	inWindow := b.Retains() && s.next > 0 && knowsBefore(ctx, b, filter, s.next)
 	if inWindow || s.next > 0 && s.hidesChanges() {
 		words := kvCommand("rollback", c.Bucket, filter, "--before", strconv.FormatUint(s.next, 10))
 		if !inWindow {
@@ -179,13 +179,11 @@ func (c Past) unknownHints(ctx context.Context, b *natskv.Bucket, filter string)
 }
 
 // knowsBefore reports whether the bucket has the state of a filter before a revision.
-func (c Past) knowsBefore(ctx context.Context, b *natskv.Bucket, filter string, revision uint64) bool {
-	probe := Past{c.Client, c.Bucket, MomentBefore(revision)}
-	probe.At.req.NoValues = true
-	return probe.request(ctx, b, filter, func() error {
-		_, err := b.PageAt(ctx, filter, &probe.At.req)
-		return err
-	}) == nil
+func knowsBefore(ctx context.Context, b *natskv.Bucket, filter string, revision uint64) bool {
+	req := MomentBefore(revision).req
+	req.NoValues = true
+	_, err := b.PageAt(ctx, filter, &req)
+	return err == nil
 }
 
 // WarnOfGap warns if c.At names a revision next to a gap in the log. A rollback to the revision before a gap also undoes

@@ -231,12 +231,6 @@ func (m *pastModel) checkStates() {
 			if known := m.answers(MomentBefore(revision), filter, before...); !known && w.first > start {
 				m.t.Fatalf("%s before %d is refused, although the window starts at %d", filter, revision, start)
 			}
-			if older := (Past{m.Client, "B", MomentBefore(revision)}); w.first > start { // As with a server before 0.8.
-				m.check(older.resolveBefore(m.ctx, b, filter))
-				if !m.answers(older.At, filter, before...) {
-					m.t.Fatalf("the fallback for %s before %d is refused", filter, revision)
-				}
-			}
 		}
 	}
 }
@@ -395,8 +389,5 @@ func TestBeforeAnExpiryMarker(t *testing.T) {
 	found, err := Past{m.Client, "B", MomentBefore(2)}.Get(m.ctx, []string{"k"})
 	if err != nil || string(found[0].Value()) != "v" {
 		t.Errorf("got %v, %v", found, err)
-	}
-	if err := (Past{m.Client, "B", MomentBefore(2)}).resolveBefore(m.ctx, m.open(), "k"); err == nil {
-		t.Error("the fallback has taken the time of the marker")
 	}
 }

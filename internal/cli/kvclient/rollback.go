@@ -83,6 +83,11 @@ func (c Past) PlanRollbackFrom(ctx context.Context, filter string, saved SavedSt
 	if cfg.Mirror != nil {
 		return nil, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("bucket %s is a mirror; roll back its origin instead", c.Bucket)}
 	}
+	if b.ReportsEpoch() {
+		if err := c.RefuseOldFormat(ctx, "a rollback"); err != nil {
+			return nil, err
+		}
+	}
 	if err := c.RequireAll(ctx, c.Bucket, filter, "a rollback"); err != nil {
 		return nil, err
 	}
@@ -129,10 +134,8 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 	if err != nil {
 		return nil, err
 	}
-	if c.At.txn == nil {
-		if c.At.txn, err = unreportedSplit(ctx, b, filter, then, now); err != nil {
-			return nil, Explain(err, c.Bucket, filter)
-		}
+	if !b.ReportsApplied() { // It has answered, so it is cleat, and may not report that the moment splits a transaction.
+		return nil, OldServerError("a rollback")
 	}
 	shapes, err := c.pastShapes(ctx, b, filter)
 	if err != nil {
@@ -140,7 +143,7 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 	}
 	plan, err := c.planWhole(ctx, b, filter, &Saved{then, shapes, c.At.txn}, now)
 	if split, ok := errors.AsType[*SplitError](err); ok && b.Window != nil && split.Before < b.Window.OldestRevision {
-		split.outside, split.lost = true, !c.knowsBefore(ctx, b, filter, split.Before+1)
+		split.outside, split.lost = true, !knowsBefore(ctx, b, filter, split.Before+1)
 	}
 	if err != nil {
 		return nil, err

@@ -95,12 +95,12 @@ func (c Past) explainRoll(err error) error {
 	switch uint16(refused.ErrorCode) {
 	case api.ErrMessageExceedsMaximum.ErrCode:
 		e.Hints = []string{"it exceeds the bucket's --max-value-size or the server's max_payload; raise the limit, or use a filter that excludes the key"}
-	// These errors mean that the cluster cannot accept a value that is split over several messages. An older server
-	// does not recognize the parts, so it reports a missing batch sequence or an incomplete batch.
+	// These errors mean that the server cannot accept a value that is split over several messages. nats-server does not
+	// recognize the parts, so it reports a missing batch sequence or an incomplete batch.
 	case api.ErrBatchPartsHeld.ErrCode, api.ErrAtomicSequenceMissing.ErrCode, api.ErrAtomicIncomplete.ErrCode:
 		e.Err = fmt.Errorf("%w: %s", e.Err, refused.Description)
-		e.Hints = []string{"a value within about 150 bytes of the size limit needs cluster format 10; check the format: cleat cluster upgrade status",
-			"until then, raise --max-value-size or max_payload, or use a filter that excludes the key"}
+		e.Hints = []string{"only cleat accepts a value within about 150 bytes of the size limit; " +
+			"raise --max-value-size or max_payload, or use a filter that excludes the key"}
 	default:
 		return Explain(err, c.Bucket, "")
 	}

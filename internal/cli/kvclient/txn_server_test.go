@@ -16,26 +16,22 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// Conditions have the same outcome at a held format, where only the fallback edits the bucket and adds a marker.
-func TestConditionsAtEachFormat(t *testing.T) {
-	for held, last := range map[bool]uint64{false: 4, true: 5} {
-		t.Setenv("CLEAT_HOLD_FORMAT", fmt.Sprint(held))
-		b := connectEmbedded(t)
-		_, err := b.JS.CreateKeyValue(b.ctx, jetstream.KeyValueConfig{Bucket: "B"})
+func TestConditionsNeedNoEditOrMarker(t *testing.T) {
+	b := connectEmbedded(t)
+	_, err := b.JS.CreateKeyValue(b.ctx, jetstream.KeyValueConfig{Bucket: "B"})
+	b.check(err)
+	for _, line := range []string{"create a 1", "!create a 2", "!check a absent;put b 1", "del a", "create a 3", "!check a 1", "check c absent;update a 3 4"} {
+		text, fails := strings.CutPrefix(line, "!")
+		steps, err := ParseTransaction([]byte(strings.ReplaceAll(text, ";", "\n")))
 		b.check(err)
-		for _, line := range []string{"create a 1", "!create a 2", "!check a absent;put b 1", "del a", "create a 3", "!check a 1", "check c absent;update a 3 4"} {
-			text, fails := strings.CutPrefix(line, "!")
-			steps, err := ParseTransaction([]byte(strings.ReplaceAll(text, ";", "\n")))
-			b.check(err)
-			if _, err = b.Transact(b.ctx, "B", steps); fails && !natskv.WrongRevision(err) || !fails && err != nil {
-				t.Errorf("held %t: %s: %v", held, line, err)
-			}
+		if _, err = b.Transact(b.ctx, "B", steps); fails && !natskv.WrongRevision(err) || !fails && err != nil {
+			t.Errorf("%s: %v", line, err)
 		}
-		now, err := natskv.Open(b.ctx, b.JS, "B")
-		b.check(err)
-		if now.Info.State.LastSeq != last || now.Info.Config.AllowAtomicPublish != held {
-			t.Errorf("held %t: %+v", held, now.Info)
-		}
+	}
+	now, err := natskv.Open(b.ctx, b.JS, "B")
+	b.check(err)
+	if now.Info.State.LastSeq != 4 || now.Info.Config.AllowAtomicPublish {
+		t.Errorf("%+v", now.Info)
 	}
 }
 

@@ -170,7 +170,6 @@ func (g *generator) configurations() {
 		g.deriveServerFile(h)
 		g.derive(h.file("routes.conf"), public, g.render("routes.conf", h))
 		g.derive(h.file(scriptFile), executable, g.render(scriptFile, h))
-		g.derive(h.file("compat.sh"), public, g.render("compat.sh", h))
 		g.copy(authorityFile, h.Address, public)
 		g.set(h.file(hashesFile), secret, hashes)
 		g.copy(usersFile, h.Address, secret)

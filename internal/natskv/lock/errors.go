@@ -25,5 +25,5 @@ var (
 // Reasons for which a forced release is refused.
 var (
 	ErrWrongToken  = &natskv.Kind{Class: natskv.ClassConflict, Text: "no holder has that token"}
-	ErrCannotForce = &natskv.Kind{Class: natskv.ClassUnsupported, Text: "a forced release needs cleat 0.7 on all servers, and a finalized upgrade"}
+	ErrCannotForce = &natskv.Kind{Class: natskv.ClassUnsupported, Text: "a forced release needs cleat 0.11 or later on the servers"}
 )

@@ -38,9 +38,8 @@ type ticket struct {
 	id      string
 	changed chan struct{}
 
-	known      bool   // the server may know the ticket, so it must be released
-	unanswered bool   // an acquire may still be on its way, so the release must retire the id
-	reconnects uint64 // of the connection, before the first acquire
+	known      bool // the server may know the ticket, so it must be released
+	unanswered bool // an acquire may still be on its way, so the release must retire the id
 
 	mu struct {
 		sync.Mutex
@@ -53,7 +52,7 @@ type ticket struct {
 func (c *call) acquireOnServer(ctx context.Context, b *natskv.Bucket) (l *Lock, err error) {
 	again := func(err error) bool { return errors.Is(err, errPlaceLost) || errors.Is(err, ErrSlow) }
 	err = natskv.Retry{While: again, Until: c.until(), Retrying: c.warn}.Do(ctx, func() (err error) {
-		t := &ticket{call: c, bucket: b, id: nuid.Next(), changed: make(chan struct{}, 1), reconnects: c.js.Conn().Stats().Reconnects}
+		t := &ticket{call: c, bucket: b, id: nuid.Next(), changed: make(chan struct{}, 1)}
 		if err = t.join(ctx); err == nil {
 			l, err = t.await(ctx)
 		}

@@ -41,9 +41,6 @@ func (a *applier) checkVolumes(ctx context.Context) error {
 // checkEmpty returns an error unless a running pod confirms that its volume is empty.
 func (a *applier) checkEmpty(ctx context.Context, i int) error {
 	volume, err := a.cleat(ctx, a.pod(i), "kubernetes", "volume", a.DataDir)
-	if lacksVolumeCommand(err) {
-		volume, err = a.inspectVolume(ctx, i)
-	}
 	if err != nil {
 		return fmt.Errorf("no cluster was formed, because the volume of %s cannot be checked: %w", a.pod(i), err)
 	}

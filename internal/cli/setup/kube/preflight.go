@@ -141,7 +141,7 @@ func (a *applier) tryBackup(ctx context.Context) error {
 		return nil
 	}
 	_, failure := a.runTask(ctx, trial(a.want.backup, "--check-target"))
-	if failure == nil || lacksTargetCheck(failure) {
+	if failure == nil {
 		return nil
 	}
 	var live manifest

@@ -104,9 +104,6 @@ func (a *applier) recoverVolume(ctx context.Context, s state, survivor int) erro
 // preview prints what a recovery from the volume of pod i would keep.
 func (a *applier) preview(ctx context.Context, i int, recovery task) {
 	out, err := a.runTask(ctx, recovery.with("--preview"))
-	if exitedWith(err, cli.ExitUsage) {
-		out, err = a.previewWithoutFlag(ctx, recovery)
-	}
 	if err != nil {
 		a.say("Warning: cannot preview the volume of %s: %v", a.pod(i), err)
 		return

@@ -88,7 +88,7 @@ func (r *Rollout) backupAge(h setup.Host, found map[setup.Host]installed) (age s
 	return age
 }
 
-// checkCertificate checks a changed certificate on the workstation, because a host of version 0.6 accepts any. It leaves
+// checkCertificate checks a changed certificate on the workstation, before any host is changed. It leaves
 // custom TLS settings, and keys and certificates that only the host has, to the host's check.
 func (r *Rollout) checkCertificate(h setup.Host, files installed) error {
 	same := func(name string) bool {
