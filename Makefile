@@ -5,10 +5,10 @@ GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 ACTIONLINT  := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-commit       = $(shell awk '$$1 == "$1" { print $$2 }' test/suites/releases.txt)
 PREVIOUS     = $(shell awk 'END { print $$2 }' test/suites/releases.txt)
 FROM        ?= $(PREVIOUS)
-UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter $(call commit,0.1),$(FROM)),,|TestHeldUpgrade)
+FROM_COMMIT  = $(or $(shell awk '$$1 "" == "$(FROM)" { print $$2 }' test/suites/releases.txt),$(FROM))
+UPGRADE_TESTS ?= TestRollingUpgrade|TestHeldUpgrade
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
 TEST_JOBS   ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) + 1 )))
@@ -105,10 +105,9 @@ fuzz: ## Each fuzz test for FUZZTIME.
 compat: build deps ## The official clients alone, with SERVERS servers; COMPAT_WITH=nats-server runs the suites against nats-server.
 	CLEAT_COMPAT_SERVERS=$(SERVERS) CLEAT_COMPAT_SERVER="$(COMPAT_WITH)" go run ./test/run -count=1 ./compat
 
-upgrade: build deps ## Rolling upgrade from the revision FROM under load, and (except from 0.1) a held upgrade and its rollback.
-	scripts/released.sh $(FROM) bin/cleat-$(FROM)
-	CLEAT_COMPAT_SERVER="bin/cleat-$(FROM) server" go run ./test/run -vet=off -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
-	$(if $(filter $(call commit,0.4),$(FROM)),CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -vet=off -tags upgrade -count=1 ./compat -run 'GrantsAgainstModel|GrantsScreen' -grants.released "$(CURDIR)/bin/cleat-$(FROM)")
+upgrade: build deps ## Rolling upgrade under load, and a held upgrade and its rollback. FROM is a release of the previous format, or a revision.
+	scripts/released.sh $(FROM_COMMIT) bin/cleat-$(FROM_COMMIT)
+	CLEAT_COMPAT_SERVER="bin/cleat-$(FROM_COMMIT) server" go run ./test/run -vet=off -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
 
 chaos: build deps ## Inject CYCLES faults into real servers: SUITE=cluster-kill, linearizable-mix and others. Without SUITE, list them.
 	scripts/suites.sh $(SUITE)

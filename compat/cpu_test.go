@@ -5,6 +5,7 @@ package compat
 import (
 	"bufio"
 	"bytes"
+	"flag"
 	"fmt"
 	"net"
 	"strings"
@@ -13,6 +14,8 @@ import (
 
 	"github.com/cleatkv/cleat/test/process"
 )
+
+var baseline = flag.String("baseline", "", "a released cleat `binary`, for BenchmarkServerCPU")
 
 // BenchmarkServerCPU reports the server's CPU time per read of an audited bucket, and its ratio to that of a baseline:
 //

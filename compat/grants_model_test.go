@@ -28,8 +28,7 @@ import (
 )
 
 var (
-	grantsSeed     = flag.Uint64("grants.seed", 1, "seed of TestClusterGrantsAgainstModel")
-	grantsReleased = flag.String("grants.released", "", "a released cleat binary, which the tests of grants mix with the new one")
+	grantsSeed = flag.Uint64("grants.seed", 1, "seed of TestClusterGrantsAgainstModel")
 )
 
 var (
@@ -549,28 +548,20 @@ func TestClusterGrantsAgainstModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(*grantsSeed, 0))
 	rounds := []grantsRound{randomRound(r, false), randomRound(r, true)}
 	r.Shuffle(len(rounds), func(i, j int) { rounds[i], rounds[j] = rounds[j], rounds[i] })
-	var released []string
-	current := 3 // hub servers
-	if *grantsReleased != "" {
-		released, current = []string{*grantsReleased, "server"}, 2
-	}
 	var entries, imported, links, linked []string
 	ports, httpAddress := []string{leafPort(t), leafPort(t), leafPort(t)}, freeAddress(t)
 	for i := range rounds[0].users {
 		entries = append(entries, fmt.Sprintf("{user: u%d, password: pw, permissions: $SUBJECTS, kv: $G%[1]d}", i))
 		imported = append(imported, fmt.Sprintf("{user: i%d, password: pw, permissions: $SUBJECTS, kv: $G%[1]d}", i))
-		links = append(links, fmt.Sprintf(`{url: "nats-leaf://u%d:pw@%s", account: L%[1]d}`, i, ports[i%current]))
+		links = append(links, fmt.Sprintf(`{url: "nats-leaf://u%d:pw@%s", account: L%[1]d}`, i, ports[i%len(ports)]))
 		linked = append(linked, fmt.Sprintf("L%d { users: [{user: l%[1]d, password: pw}] }", i))
 	}
 	hub := process.NewWrittenCluster(t, 3, func(i int, s *process.Server, routes []string) string {
 		settings := fmt.Sprintf("kv { exclusive_grants: $EXCLUSIVE\n%s }", map[int]string{0: fmt.Sprintf("http: %q", httpAddress)}[i])
-		if i >= current {
-			s.Command, settings = released, "debug: $EXCLUSIVE" // A variable must be used.
-		}
 		return fmt.Sprintf(`%v
 			server_name: hub%d, listen: %q, http: %q, jetstream { store_dir: %q, domain: hub }
 			cluster { name: hub, listen: %q, routes: ["nats://%s"] }
-			leafnodes { listen: %q, no_advertise: true } # A leaf must not move to a released server, which lacks exclusive_grants.
+			leafnodes { listen: %q, no_advertise: true }
 			accounts {
 				APP { jetstream: enabled, users: [{user: app, password: pw}, %s]
 					exports: [{service: "$JS.API.>", response_type: stream}, {service: "$KV.>"}, {stream: "_INBOX.>"}, {stream: "changes.>"}] }
@@ -583,16 +574,16 @@ func TestClusterGrantsAgainstModel(t *testing.T) {
 	})
 	edge := leafServer(t, "edge", nil, fmt.Sprintf(`remotes: [{url: "nats-leaf://app:pw@%s", account: APP}]`, ports[2]),
 		rounds[0].String(), "kv { exclusive_grants: $EXCLUSIVE }", fmt.Sprintf("accounts { APP { users: [{user: app, password: pw}, %s] } }", strings.Join(entries, ", ")))
-	linkedEdge := leafServer(t, "links", released, "remotes: ["+strings.Join(links, ", ")+"]", "accounts {\n"+strings.Join(linked, "\n")+"\n}")
+	linkedEdge := leafServer(t, "links", nil, "remotes: ["+strings.Join(links, ", ")+"]", "accounts {\n"+strings.Join(linked, "\n")+"\n}")
 
 	ways := []grantsWay{
-		{name: "replica", servers: hub[:current], replicas: 3, user: "u"},
-		{name: "forwarded", servers: hub[:current], replicas: 1, user: "u"},
-		{name: "domain", servers: hub[:current], replicas: 1, user: "u", prefix: "$JS.hub.API"},
-		{name: "import", servers: hub[:current], replicas: 1, user: "i", prefix: "app.api"},
+		{name: "replica", servers: hub, replicas: 3, user: "u"},
+		{name: "forwarded", servers: hub, replicas: 1, user: "u"},
+		{name: "domain", servers: hub, replicas: 1, user: "u", prefix: "$JS.hub.API"},
+		{name: "import", servers: hub, replicas: 1, user: "i", prefix: "app.api"},
 		{name: "edge", servers: []*process.Server{edge}, replicas: 1, user: "u", prefix: "$JS.hub.API"},
 		{name: "link", servers: []*process.Server{linkedEdge}, replicas: 1, user: "l", prefix: "$JS.hub.API"},
-		{name: "http", servers: hub[:current], replicas: 1, user: "u", http: httpAddress},
+		{name: "http", servers: hub, replicas: 1, user: "u", http: httpAddress},
 	}
 	var buckets [][]grantsTrial
 	for i, way := range ways {

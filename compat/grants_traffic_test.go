@@ -84,9 +84,6 @@ func TestSecurityUnrelatedGrant(t *testing.T) {
 func TestLeafNodesGrantsScreenByOrigin(t *testing.T) {
 	t.Parallel()
 	hubs := map[string][]string{"cleat": nil, "nats-server": {reference(t)}}
-	if *grantsReleased != "" {
-		hubs["released"] = []string{*grantsReleased, "server"}
-	}
 	for name, command := range hubs {
 		t.Run(name, func(t *testing.T) {
 			at := leafPort(t)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"flag"
 	"fmt"
 	"net"
 	"strings"
@@ -16,8 +15,6 @@ import (
 
 	"github.com/cleatkv/cleat/test/process"
 )
-
-var baseline = flag.String("baseline", "", "a cleat `binary` before 0.11, for TestLeafText and BenchmarkServerCPU")
 
 // languages has a client language for each spelling.
 var languages = [...]string{asStored: "go", asUTF8: "C", asEscapes: "java"}
@@ -165,8 +162,8 @@ func TestAuditTextOverWebSocket(t *testing.T) {
 
 // leafText is a leaf connection between the server that has the bucket and the one that has the readers.
 type leafText struct {
-	origin, reader []string // nil for the server under test
-	spellings      [3]spelling
+	reader    []string // nil for the server under test
+	spellings [3]spelling
 }
 
 func TestLeafText(t *testing.T) {
@@ -175,10 +172,6 @@ func TestLeafText(t *testing.T) {
 	cases := map[string]leafText{
 		"cleat":       {spellings: own},
 		"nats-server": {reader: []string{reference(t)}, spellings: [3]spelling{asEscapes, asEscapes, asEscapes}},
-	}
-	if *baseline != "" {
-		cases["older reader"] = leafText{reader: []string{*baseline, "server"}}
-		cases["older origin"] = leafText{origin: []string{*baseline, "server"}, spellings: own}
 	}
 	for name, c := range cases {
 		t.Run(name+" from the hub", func(t *testing.T) { c.test(t, true) })
@@ -194,16 +187,16 @@ func leafBlocks(t *testing.T) (hub, leaf string) {
 func (c leafText) test(t *testing.T, originIsHub bool) {
 	var origin, reader *process.Server
 	if hub, leaf := leafBlocks(t); originIsHub {
-		origin, reader = leafServer(t, "origin", c.origin, hub), leafServer(t, "reader", c.reader, leaf)
+		origin, reader = leafServer(t, "origin", nil, hub), leafServer(t, "reader", c.reader, leaf)
 	} else {
-		reader, origin = leafServer(t, "reader", c.reader, hub), leafServer(t, "origin", c.origin, leaf)
+		reader, origin = leafServer(t, "reader", c.reader, hub), leafServer(t, "origin", nil, leaf)
 	}
 	writer := createText(t, origin)
 	entries := writeRealData(t, writer, "text", 1<<20)
 	copyText(t, reader)
 	for s, language := range languages {
 		nc := reader.Connect(t, nats.SetCustomDialer(languageDialer{language: language}))
-		b := textBucket{nc: nc, prefix: "$JS.origin.API", spelling: c.spellings[s], tight: c.origin != nil || c.reader != nil}
+		b := textBucket{nc: nc, prefix: "$JS.origin.API", spelling: c.spellings[s], tight: c.reader != nil}
 		b.read(t, entries)
 		for _, stream := range []string{"mirror", "source"} {
 			b.prefix, b.stream = "", stream

@@ -17,7 +17,7 @@ import (
 )
 
 // TestHeldUpgradeWithIncrements increments through every server after each step of a held upgrade, its rollback, and
-// the final upgrade. The request must be served only after that, and the count and the TTL must never be lost.
+// the final upgrade. The request must always be served, and the count and the TTL must never be lost.
 func TestHeldUpgradeWithIncrements(t *testing.T) {
 	servers := process.NewCluster(t, 3, `
 		no_auth_user: app
@@ -25,9 +25,8 @@ func TestHeldUpgradeWithIncrements(t *testing.T) {
 	released, held := servers[0].Command, append(strings.Fields(*upgradeTo), "--hold-format")
 	_, err := jetStreamOf(t, servers[0]).CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "b", Replicas: 3, LimitMarkerTTL: time.Second})
 	must(t, err)
-	hadRequest := formatOf(servers[0].Connect(t)) >= meta.FormatIncrement
 	var count int64
-	round := func(served bool) {
+	round := func() {
 		whole(t, servers, "KV_b")
 		for _, s := range servers {
 			js := jetStreamOf(t, s)
@@ -40,8 +39,8 @@ func TestHeldUpgradeWithIncrements(t *testing.T) {
 			value, _, err := b.Increment(testContext(t), "n", 1, options...)
 			must(t, err)
 			count++
-			if succeeds(js.Conn(), api.Prefix+api.IncrementSubject+"b.n", map[string]int{"amount": 0}) != served || value != count {
-				t.Fatalf("increment %d returned %d, or the request being served is not %v", count, value, served)
+			if !succeeds(js.Conn(), api.Prefix+api.IncrementSubject+"b.n", map[string]int{"amount": 0}) || value != count {
+				t.Fatalf("increment %d returned %d, or the request is not served", count, value)
 			}
 			st, err := js.Stream(testContext(t), "KV_b")
 			must(t, err)
@@ -50,17 +49,17 @@ func TestHeldUpgradeWithIncrements(t *testing.T) {
 			equal(t, "TTL", m.Header.Get(jetstream.MsgTTLHeader), "1h0m0s")
 		}
 	}
-	round(hadRequest)
+	round()
 	for _, command := range [][]string{held, released, held} {
 		for _, s := range servers {
 			s.Kill()
 			s.Command = command
 			must(t, s.Start())
-			round(hadRequest)
+			round()
 		}
 	}
 	_, err = servers[0].Connect(t, nats.UserInfo("sys", "pw")).Request("$JS.API.CLEAT.UPGRADE.FINALIZE", nil, 10*time.Second)
 	must(t, err)
 	(&rollbackWork{t: t, servers: servers}).expectFormat(meta.Format)
-	round(true)
+	round()
 }

@@ -42,9 +42,6 @@ func TestRollingUpgrade(t *testing.T) {
 
 	busy := startMemoryLoads(t, servers, 3, 2)
 
-	before, err := js.AccountInfo(testContext(t)) // The old servers may have the features of the new ones already.
-	must(t, err)
-
 	var clients []*rollingClient
 	for i := range 6 {
 		c := &rollingClient{name: fmt.Sprint("c", i)}
@@ -84,7 +81,7 @@ func TestRollingUpgrade(t *testing.T) {
 			return err == nil && st.CachedInfo().Cluster.Leader != "" && len(st.CachedInfo().Cluster.Replicas) == replicas[i]-1
 		})
 		put(t, grows, kept, "GROWS", fmt.Sprint("changed.", i))
-		newFeatures(t, servers, before.API.Level > 1 || i == len(servers)-1)
+		streamFeatures(t, servers)
 	}
 	stop.Store(true)
 	running.Wait()
@@ -153,38 +150,25 @@ func (all memoryLoads) verify(t *testing.T, servers []*process.Server) {
 	whole(t, servers, all[0].Stream)
 }
 
-// newFeatures asks for what only new servers know, of each server. While there are old ones it is refused, since those would stop at the first
-// message of that kind.
-func newFeatures(t *testing.T, servers []*process.Server, all bool) {
+// streamFeatures checks that each server reports the full API level, and creates streams that need it.
+func streamFeatures(t *testing.T, servers []*process.Server) {
 	t.Helper()
 	for i, s := range servers {
 		js := jetStream(t, s)
-		tells := func(level int) bool {
+		eventually(t, "all servers tell their level", func() bool {
 			info, err := js.AccountInfo(testContext(t))
 			jetStream, inInfo := js.Conn().ConnectedServerJetStream()
-			return err == nil && jetStream && info.API.Level == level && inInfo == level
-		}
-		if !all && !tells(1) {
-			t.Fatal("a server tells of a level that not all have")
-		}
-		if all {
-			eventually(t, "all servers tell their level", func() bool { return tells(5) })
-		}
+			return err == nil && jetStream && info.API.Level == 5 && inInfo == 5
+		})
 		for name, config := range map[string]jetstream.StreamConfig{
 			"BATCHES":   {AllowAtomicPublish: true},
 			"SCHEDULES": {AllowMsgSchedules: true},
 		} {
 			config.Name, config.Subjects, config.Replicas = fmt.Sprint(name, i), []string{fmt.Sprint(name, i, ".>")}, 3
-			_, err := js.CreateStream(testContext(t), config)
-			if !all && err == nil {
-				t.Fatalf("a stream with %s is made while there are servers that do not know them", strings.ToLower(name))
-			}
-			if all {
-				eventually(t, "all servers know of "+strings.ToLower(name), func() bool {
-					_, err = js.CreateStream(testContext(t), config)
-					return err == nil
-				})
-			}
+			eventually(t, "all servers know of "+strings.ToLower(name), func() bool {
+				_, err := js.CreateStream(testContext(t), config)
+				return err == nil
+			})
 		}
 	}
 }

@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 table=$(grep '^[a-z]' test/suites/suites.txt)
-# A suite names a release as $v09, or as $previous for the last one. Newest first, so that $v010 is not taken for $v01.
+# A suite names a release as $v04, or as $previous for the last one. Newest first, so that $v010 is not taken for $v01.
 releases=$(awk '/^[0-9]/ { sub(/[.]/, ""); last = $2; all = " v" $1 ":" $2 all } END { print "previous:" last all }' test/suites/releases.txt)
 export CLEAT_COMPAT_SERVER="bin/cleat server"
 

@@ -189,13 +189,9 @@ func TestLocksOnAHungServer(t *testing.T) {
 
 // upgrade replaces the servers one by one. Each of them also hangs once while the cluster has its old format.
 func (c *contest) upgrade() {
-	version, err := process.Output(exec.Command(*released, "version"))
-	must(c.t, err)
 	for _, s := range c.Servers {
 		c.hang(s)
-		c.AwaitTurnsOf(func(each lockledger.Contender) bool { // On 0.5, only the forms with a fallback work.
-			return !strings.Contains(version, "v0.5.") || slices.Contains([]lockledger.Form{lockledger.Library, lockledger.Command, lockledger.Elect}, each.Form)
-		})
+		c.AwaitTurns()
 		s.Command = nil
 		must(c.t, s.Restart())
 		wait.For(c.t, "the health of "+s.Name, s.Healthy)

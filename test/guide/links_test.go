@@ -101,24 +101,6 @@ func TestSourceNamesExistingPages(t *testing.T) {
 	}, ".go", ".yml", ".sh")
 }
 
-// Released versions print these, and cannot be changed.
-func TestReleasedMessagesFindTheirText(t *testing.T) {
-	for page, texts := range map[string][]string{
-		"recovery.md": {"# Replicas that differ", "# A bucket has lost its quorum", "# Recover from split brain", "# Remove a server",
-			"# Restore a disk snapshot or VM snapshot", "Replicas that went on apart", "# Recover from the loss of a majority"},
-		"production.md":              {"# If prod/ is lost", "# Share prod/ with a team"},
-		"kubernetes.md":              {"# Grow the volumes", "# Spread the servers"},
-		"moving-from-nats-server.md": {"checksums do not match"},
-	} {
-		text, _ := os.ReadFile("../../docs/" + page)
-		for _, want := range texts {
-			if !strings.Contains(string(text), want) {
-				t.Errorf("%s lacks %q", page, want)
-			}
-		}
-	}
-}
-
 // A page that the index does not list would not be found.
 func TestIndexListsEveryPage(t *testing.T) {
 	index, err := os.ReadFile("../../docs/README.md")

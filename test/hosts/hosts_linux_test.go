@@ -128,11 +128,11 @@ func (s *site) upgradeServers(w *writer, hosts ...string) {
 // The last release sets up the cluster. The workstation is upgraded first, and manages old and new servers.
 func TestUpgradeFromLastRelease(t *testing.T) {
 	s := newSite(t)
-	if *latest == "" {
-		t.Fatal("name the binary of the last release with -latest")
+	if *released == "" {
+		t.Fatal("name the binary of the last release with -released")
 	}
 	s.version = suites.Previous().Version + ".0"
-	s.pack(*latest, s.version)
+	s.pack(*released, s.version)
 	w := s.setUp()
 	s.run("ws", upgrade)
 	s.upgradeServers(w, "n1")
@@ -143,54 +143,6 @@ func TestUpgradeFromLastRelease(t *testing.T) {
 	s.follow("Users and passwords")
 	s.reboot()
 	w.check()
-}
-
-// newSiteOf06 sets up the workstation, the directory and the servers with version 0.6.
-func newSiteOf06(t *testing.T) (*site, *writer) {
-	s := newSite(t)
-	if *previous == "" {
-		t.Fatal("name the binary of version 0.6 with -previous")
-	}
-	s.identical, s.version = true, "0.6.0"
-	s.pack(*previous, s.version)
-	return s, s.setUp()
-}
-
-// The workstation is upgraded first, and its checks protect hosts that still run 0.6.
-func TestUpgradeFrom06(t *testing.T) {
-	s, w := newSiteOf06(t)
-	s.run("ws", upgrade)
-	s.installStaleCopy()
-	s.bringWebCertificate()
-	s.upgradeServers(w, "n1")
-	s.run("ws", "cleat init prod --rotate-password backup; prod/apply.sh --restart")
-	s.upgradeServers(w, "n2", "n3")
-	s.follow("Use it, and test the backup") // 0.6 left the directory closed to the operator.
-	s.run("ws", "cleat backup verify /share/backups")
-	s.follow("Users and passwords")
-	s.reboot()
-	w.check()
-}
-
-// A team upgrades only its workstation, and then shares the directory that version 0.6 wrote.
-func TestDirectoryOf06(t *testing.T) {
-	s, w := newSiteOf06(t)
-	s.run("ws", upgrade+"; test ! -e prod/.gitignore")
-
-	// Another team has committed everything already, and follows the guide's advice.
-	s.run("ws", "git init -q tracked; cp -R prod tracked/; git -C tracked add prod")
-	s.prints("cleat init tracked/prod; test ! -e tracked/prod/.gitignore", "git tracks")
-	s.run("ws", `cd tracked; git rm -qrf --cached prod; cleat init prod; git add prod
-		! git ls-files | grep -e key.pem -e passwords/ -e contexts/`)
-
-	s.run("ws", "cleat init prod")
-	s.commitToGit()
-	s.run("ws", "clone/prod/apply.sh")
-	w.check()
-
-	// A unit without User= has no HOME.
-	s.prints(`sudo systemd-run --wait --pipe --same-dir sh -ec 'test -z "$HOME"
-		cleat kv ls --server tls://n1.example.com --tlsca prod/ca.pem --user app --password "$(cat prod/passwords/app)"'`, "ledger")
 }
 
 // The packaged service has run on two hosts, and has a bucket on the first.
@@ -207,42 +159,4 @@ func TestGrow(t *testing.T) {
 	s.awaitHealth()
 	s.reboot()
 	s.prints("cleat kv get config color", "blue")
-}
-
-// Version 0.5 sets up the cluster as its guide said, with edits to each kind of file.
-func TestUpgradeFrom05(t *testing.T) {
-	s := newSite(t)
-	if *released == "" {
-		t.Fatal("name the binary of version 0.5 with -released")
-	}
-	s.identical = true // 0.5 needs that for a shared backup.
-	s.pack(*released, "0.5.0")
-	s.provision("0.5.0", "ws", "n1", "n2", "n3")
-	const create = " --hosts n1.example.com,n2.example.com,n3.example.com --backup /share/backups"
-	s.run("ws", "cleat init prod"+create+`
-		sed -i 's/.*user: app,.*/&\n{ user: writer, password: secret }/' prod/users.conf
-		sed -i s/30d/7d/ prod/backup.env
-		sed -i '$a max_connections: 999' prod/*/cleat.conf
-		cleat init prod
-		for host in n1.example.com n2.example.com n3.example.com; do
-			scp -r prod/$host $host: && ssh $host sudo sh $host/install.sh --new-cluster
-		done`)
-	s.awaitHealth()
-	w := s.startWriter("writer", "secret")
-
-	// The workstation is upgraded first, and can manage the old servers.
-	s.run("ws", upgrade)
-	s.refused("cleat init other/prod"+create+"; other/prod/apply.sh", "another certificate authority")
-	s.follow("Renew the certificate")
-	s.upgradeServers(w, s.servers...)
-	s.run("ws", "cleat kv add config")
-	s.follow("Users and passwords")
-	s.refused("ssh n1.example.com sudo sh n1.example.com/install.sh", "/etc/cleat/installed") // The copy that 0.5 left there.
-	s.provision(currentVersion, "n4")
-	s.follow("Add a server")
-	s.follow("Remove a server")
-	s.reboot()
-	s.run("n2", "cd /etc/cleat; grep 7d backup.env; grep 999 cleat.conf; grep pins.conf cleat.conf")
-	s.follow("Use it, and test the backup")
-	w.check()
 }

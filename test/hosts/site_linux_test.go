@@ -19,9 +19,7 @@ import (
 )
 
 var (
-	released = flag.String("released", "", "the binary of version 0.5")
-	previous = flag.String("previous", "", "the binary of version 0.6")
-	latest   = flag.String("latest", "", "the binary of the last release")
+	released = flag.String("released", "", "the binary of the last release")
 	packages = flag.String("packages", "", "the absolute path of a directory that keeps the packages between runs; empty it when a binary changes")
 	base     = flag.String("base", "../../bin/hosts/base-2", "the hosts' root file system, which is created if it is missing; a changed image needs a new name")
 )

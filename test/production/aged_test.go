@@ -47,8 +47,8 @@ func (a *agedClients) age() {
 	}
 }
 
-// start runs the keys that keep expiring and, if watch is set, the watchers.
-func (a *agedClients) start(watch bool) {
+// start runs the keys that keep expiring and the watchers.
+func (a *agedClients) start() {
 	var ctx context.Context
 	ctx, a.cancel = context.WithCancel(context.Background())
 	for i := range a.apps.c.Servers {
@@ -57,9 +57,6 @@ func (a *agedClients) start(watch bool) {
 	for i, b := range a.buckets {
 		js := a.conns[i]
 		a.running.Go(func() { b.KeepExpiring(ctx, js) })
-		if !watch {
-			continue
-		}
 		a.apps.c.await("the watchers of "+b.Name, func() error {
 			w, err := b.Watch(a.conns, *watchers)
 			if err == nil {

@@ -6,6 +6,6 @@
 //
 // Two buckets start out aged, one on each engine; see package aged.
 //
-// "make test" runs a short form. "make chaos SUITE=production" adds the upgrade from version 0.4, and as root on Linux the
+// "make test" runs a short form. "make chaos SUITE=production" adds the upgrade from the last release, and as root on Linux the
 // full disk.
 package production

@@ -72,7 +72,7 @@ func TestProduction(t *testing.T) {
 		s.apps.stop()
 		s.apps.start()
 		s.aged.stop()
-		s.aged.start(s.Servers[0].Command == nil) // Servers of 0.5 stall when such watchers resume.
+		s.aged.start()
 		t.Logf("%s: %.0f s; %s", step.name, time.Since(began).Seconds(), s.apps)
 		if t.Failed() {
 			return
