@@ -19,14 +19,6 @@ type Batch struct {
 	// MayBlock is set if the publishing goroutine serves only one client, so that WorkQueue.Add may block it.
 	MayBlock bool
 
-	// Unpaced is set while a local consumer other than a bucket's ephemeral watcher delivers. Its messages get no lane, because
-	// a client that drains expects them before the next PONG. Such a consumer also waits by Backlog, which omits lanes.
-	Unpaced bool
-
-	// Watcher is set while a bucket's ephemeral watcher delivers, on this server or another. Only its deliveries may be
-	// discarded when the client unsubscribes. A delivery from another server can have neither Watcher nor Unpaced.
-	Watcher bool
-
 	clients []*Client
 	frames  []*frame
 	depth   int

@@ -40,6 +40,15 @@ type Broker struct {
 	// Guard must be set before the first client connects. Without it, grants permit nothing.
 	Guard Guard
 
+	// Classifier must be set before the first client connects. Without it, a message from another server has only the class
+	// that this server reports.
+	Classifier Classifier
+
+	// WaitingMax bounds the output that waits for all connections; see waiting.go. It may be changed only before the first
+	// client connects.
+	WaitingMax int64
+	waiting    atomic.Int64
+
 	// Granted, if set, is called when a client with grants logs in or is revalidated. It must not block, and must be set
 	// before the first client connects.
 	Granted func(*Account, Identity)
@@ -60,7 +69,7 @@ type Broker struct {
 
 // New makes a broker that has the default account and the system account.
 func New() *Broker {
-	b := &Broker{}
+	b := &Broker{WaitingMax: WaitingMaxDefault}
 	b.accounts.Store(&map[string]*Account{})
 	b.sharing.services = make(map[serviceKey]*Sub)
 	b.Account(GlobalAccount)

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 	"unsafe"
 
 	"github.com/cleatkv/cleat/internal/auth"
@@ -39,17 +40,20 @@ type Traits struct {
 // Client is a client connection as the broker knows it: its account, its subscriptions, its
 // permissions and its output.
 type Client struct {
-	id    uint64
-	conn  Conn
-	state atomic.Pointer[state] // Replaced as a whole by Bind.
-	out   outbox
-	late  atomic.Pointer[func(*Msg, bool)] // What comes after Leave, if anybody wants it.
-	inbox atomic.Pointer[judgedInbox]      // The last one that was judged.
+	broker *Broker
+	id     uint64
+	conn   Conn
+	state  atomic.Pointer[state] // Replaced as a whole by Bind.
+	out    outbox
+	late   atomic.Pointer[func(*Msg, bool)] // What comes after Leave, if anybody wants it.
+	inbox  atomic.Pointer[judgedInbox]      // The last one that was judged.
 
 	mu   sync.Mutex // Guards subs and account binding.
 	subs map[string]*Sub
 	gone bool
 	leaf bool // It does not count as a client.
+
+	repliesEnded time.Time // when it last ended a subscription to replies; guarded by mu
 
 	replies replies
 
@@ -72,7 +76,7 @@ type state struct {
 // NewClient makes a client that is not bound to an account yet. pendingMax bounds the bytes that
 // may wait for its socket.
 func (b *Broker) NewClient(id uint64, conn Conn, pendingMax int) *Client {
-	c := &Client{id: id, conn: conn}
+	c := &Client{broker: b, id: id, conn: conn}
 	c.out.limit = pendingMax
 	c.out.pace.conn, _ = conn.(PacedConn)
 	c.state.Store(&state{})

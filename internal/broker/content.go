@@ -21,6 +21,7 @@ func Opaque(reply string, header, data []byte) bool {
 func (a *Account) PublishPrivate(out *Batch, to, reply string, hdr, data []byte) {
 	to, m := addressed(to, to, reply, hdr, data)
 	m.Content = ContentPrivate
+	a.broker.classify(&m) // The API does not set ClassInfo.
 	a.send(out, to, "", m)
 }
 

@@ -46,6 +46,8 @@ type outbox struct {
 	// full. It alone takes from the queue, and it goes on until the queue is empty.
 	busy    bool
 	held    *chunk // What a full socket left for the writer goroutine.
+	blocked bool   // The socket is full, and the writer goroutine runs.
+	counted int    // The part of Broker.waiting.
 	batch   *Batch // The batch that will flush this client; a hint that spares duplicates.
 	closing bool   // Nothing is added any more.
 	dead    bool   // The socket is gone: what waits is dropped.
@@ -192,7 +194,8 @@ func (c *Client) flush(b *Batch) (left int) {
 			break
 		}
 		if k.off < len(k.b) || !clear {
-			o.held = k // Still busy: the writer takes over.
+			o.held, o.blocked = k, true // Still busy: the writer takes over.
+			c.countWaiting()
 			c.conn.StartWriter()
 			return o.bytes - o.pace.held
 		}
@@ -239,7 +242,8 @@ func (c *Client) Drain(write func(p []byte) error) {
 			k = o.queue.pop()
 		}
 	}
-	o.busy = false
+	o.busy, o.blocked = false, false
+	c.countWaiting()
 	if o.closing && !o.dead {
 		c.conn.Flushed()
 	}
@@ -255,27 +259,36 @@ func (c *Client) Send(b *Batch, line string) {
 	c.added(len(line), b)
 }
 
-// Finish lets what waits be written, after which the connection is notified by Flushed. Nothing can be
-// added any more.
-func (c *Client) Finish() {
+// Finish lets the waiting output be written, and then calls Conn.Flushed. Nothing can be added any more.
+func (c *Client) Finish() { c.finish(false) }
+
+// FinishMoving is Finish for a client that can continue on another server. It discards the deliveries that the client will
+// resume there. The client would take them for a sign of life, and stay while none of its requests is answered.
+func (c *Client) FinishMoving() { c.finish(true) }
+
+func (c *Client) finish(moving bool) {
 	c.out.mu.Lock()
 	if c.out.closing {
 		c.out.mu.Unlock()
 		return
 	}
 	c.out.closing = true
+	if moving {
+		c.out.discardResumable()
+	}
 	c.out.emptyLanes()
+	c.countUnread(0)
 	c.out.mu.Unlock()
 	c.flush(nil)
 }
 
-// Leave is Finish for a client that is expected to come back on another server: messages for it are given to late
+// Leave is FinishMoving for a client that is expected to come back: messages for it are given to late
 // from then on, until Close, with whether they go to another server too. late runs on the publisher's goroutine and
 // must neither block nor call the broker.
 func (c *Client) Leave(late func(m *Msg, far bool)) {
 	c.late.Store(&late)
 	c.depart() // The client reconnects long before Close.
-	c.Finish()
+	c.FinishMoving()
 }
 
 // Kill drops what waits: the socket is closed or about to be.

@@ -1,10 +1,8 @@
 package broker
 
 import (
-	"bytes"
 	"container/heap"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -16,7 +14,7 @@ import (
 //	everything else ---/
 //
 // A lane also holds the other messages of its subscription, such as flow control requests, so their order is kept. See
-// room.go for the bounds of the lanes, and ADR 115 for the reasons.
+// Class for what waits in a lane, room.go and waiting.go for the bounds, and ADR 115 for the reasons.
 
 const (
 	laneQuiet = time.Second // the first message of a subscription that has had no lane for this long goes first
@@ -49,6 +47,9 @@ type pacer struct {
 	lanes lanes
 	share int64         // the bytes that a lane would have sent so far if it had always had an equal share
 	wake  chan struct{} // nil unless Client.pump is running, as it is while held is above 0
+
+	toPause  []*Sub // Client.pump must pause their watchers
+	listings listings
 }
 
 // lane is the messages that wait for one subscription.
@@ -62,9 +63,12 @@ type lane struct {
 	quiet bool  // that message goes first regardless
 	index int   // in pacer.lanes
 
+	listed int // how many of its first messages belong to a listing
+
 	remote bool // its watcher runs on another server
 	paused bool // that server has been asked to pause
-	kept   bool // it has had a delivery that may not be a watcher's, so the end of the subscription must not discard it
+	kept   bool // it has had a message that must never be discarded
+	backup bool // it has had a message of ClassChunk
 }
 
 // lanes is a heap in the order of service. It implements weighted fair queuing, so a subscription's share of the link does
@@ -97,43 +101,35 @@ func (h *lanes) Pop() any {
 	return l
 }
 
-// paces reports whether a message is a delivery of a bucket's watcher, or a chunk of a backup. Another server's message is
-// known only by its subjects. A member of a queue group gets no lane, because Account.Room would not bound it.
-func (d *delivery) paces(s *Sub) bool {
-	if strings.HasPrefix(d.msg.Reply, AckPrefix) {
-		return strings.HasPrefix(d.msg.Subject, "$KV.") && !d.batch.Unpaced && s.queue == ""
-	}
-	return strings.HasPrefix(d.msg.Reply, "$JS.SNAPSHOT.ACK.") && d.from == nil
-}
-
-// isHeartbeat reports whether a message is a consumer's idle heartbeat. One that would wait in a lane is dropped. It would
-// arrive among the deliveries, and the JavaScript client ends a listing at the first heartbeat.
-func isHeartbeat(m *Msg) bool {
-	return bytes.HasPrefix(m.Header, []byte("NATS/1.0 100 Idle Heartbeat"))
-}
+// paces reports whether a message may have to wait in a lane. A member of a queue group gets none, because Account.Room
+// would not bound it.
+func (p *pacer) paces(m *Msg, s *Sub) bool { return m.Class.paced() && p.conn != nil && s.queue == "" }
 
 // beginMessage locks the outbox to add a message of about n bytes, and returns the chunk for it. It returns nil, without
 // the lock, if the message is dropped. Otherwise the caller must call addedMessage.
 func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunk {
-	o, p := &c.out, &c.out.pace
+	o, p, m := &c.out, &c.out.pace, d.msg
+	if m.Class == ClassInfo {
+		c.precedeInfo(m.Data)
+	}
 	o.mu.Lock()
-	paced := p.conn != nil && d.paces(s)
+	paced := p.paces(m, s)
 	if paced && p.held == 0 && p.meter.credit <= 0 {
 		o.mu.Unlock()
 		c.flush(nil) // The batch may have collected output that the socket would take.
 		o.mu.Lock()
 		c.measure(time.Now())
 	}
-	switch {
-	case o.closing, s.lane != nil && isHeartbeat(d.msg):
+	switch listing := len(p.listings.subs) > 0; {
+	case o.closing, s.lane != nil && m.Class == ClassHeartbeat:
 		o.mu.Unlock()
 		return nil
 	case s.lane != nil:
-	case paced && (p.held > 0 || p.meter.credit <= 0):
-		c.openLane(s, n, d.arrived)
+	case paced && (p.held > 0 || !c.hasCredit() || listing && !s.listing):
+		c.openLane(s, n, d.arrived || m.origin.via != nil)
 	default:
-		if p.held > 0 {
-			o.precedeInfo(d.msg.Data)
+		if listing && !paced && n > 4*p.meter.window {
+			o.finishListings()
 		}
 		return o.queue.room(n)
 	}
@@ -142,21 +138,46 @@ func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunk {
 
 // addedMessage unlocks the outbox after a message of n bytes was added to the result of beginMessage.
 func (c *Client) addedMessage(d *delivery, s *Sub, n int) {
-	p := &c.out.pace
-	switch l := s.lane; {
-	case l != nil:
-		l.sizes, l.bytes = append(l.sizes, int32(n)), l.bytes+n
-		p.held += n
-		l.kept = l.kept || !d.batch.Watcher && strings.HasPrefix(d.msg.Reply, AckPrefix)
-		if l.needsPause() && c.full(p.held) {
-			p.wakePump()
-		}
-	case p.conn != nil && d.paces(s):
+	p, m := &c.out.pace, d.msg
+	switch {
+	case s.lane != nil:
+		c.addedToLane(s.lane, m, n)
+	case p.paces(m, s):
 		p.meter.spend(n)
+		s.end = p.meter.queued
 	default:
 		p.meter.queued += int64(n)
+		s.end = p.meter.queued
+	}
+	if s.listing || m.Class.lists() && p.paces(m, s) {
+		p.listings.add(s, m.Class)
 	}
 	c.grown(n, d.batch)
+}
+
+// addedToLane records a message of n bytes at the end of a lane. c.out.mu is held.
+func (c *Client) addedToLane(l *lane, m *Msg, n int) {
+	p := &c.out.pace
+	l.sizes, l.bytes = append(l.sizes, int32(n)), l.bytes+n
+	p.held += n
+	switch m.Class {
+	case ClassWatch, ClassWatchListing:
+	case ClassChunk:
+		l.backup = true
+	case ClassPaced, ClassPacedListing:
+		l.kept = true
+	default: // A status concerns only the deliveries around it.
+		l.kept = l.kept || !m.isStatus()
+	}
+	if l.remote && !l.paused && c.mustPause(l) {
+		l.paused, p.toPause = true, append(p.toPause, l.sub)
+		p.wakePump()
+	}
+}
+
+// isStatus reports whether the header block begins with a status code, which only a server sends.
+func (m *Msg) isStatus() bool {
+	return len(m.Header) > len("NATS/1.0") && m.Header[len("NATS/1.0")] == ' '
 }
 
 // measure renews the connection's credit. c.out.mu is held.
@@ -197,14 +218,15 @@ func (c *Client) pump(wake <-chan struct{}) {
 		o.mu.Lock()
 		now := time.Now()
 		c.measure(now)
-		moved := o.serveLanes()
+		p.listings.expire(now, c.hasCredit())
+		moved := c.serveLanes()
 		stalled := min(now.Sub(began), now.Sub(p.meter.progress))
 		if p.held > stalledHeldMax && stalled > p.conn.WriteDeadline() {
 			c.drop()
 			c.conn.Abort(true, nil)
 		}
-		crowded, eased := c.lanesToPause(len(paused) > 0)
-		starved := c.starved(paused)
+		resume, pause := c.resumable(paused), p.toPause
+		p.toPause = nil
 		done, idle := p.held == 0, p.meter.unsent == 0
 		if done {
 			p.lanes, p.wake = nil, nil
@@ -217,14 +239,8 @@ func (c *Client) pump(wake <-chan struct{}) {
 		if done {
 			return
 		}
-		for _, s := range starved {
-			paused[s].Close()
-			delete(paused, s)
-		}
-		if eased {
-			paused.lift()
-		}
-		paused.add(crowded)
+		paused.remove(resume)
+		paused.add(pause)
 
 		switch {
 		case moved && idle:
@@ -247,27 +263,17 @@ func (c *Client) pump(wake <-chan struct{}) {
 	}
 }
 
-// starved returns the paused subscriptions that may resume because their lanes are empty. They must not wait until the whole
-// connection has room, because other watchers can keep it full forever. The limit is that of Client.room. c.out.mu is held.
-func (c *Client) starved(paused pauses) (subs []*Sub) {
-	if len(paused) == 0 || c.full(c.out.pace.held/3*2) {
-		return nil
-	}
-	for s := range paused { // order: each is independent
-		if s.lane == nil {
-			subs = append(subs, s)
-		}
-	}
-	return subs
-}
-
-// serveLanes moves messages from the lanes to the queue while there is credit, and reports whether it has moved any. o.mu is
-// held, so it moves a bounded amount.
-func (o *outbox) serveLanes() (moved bool) {
-	p := &o.pace
+// serveLanes moves messages from the lanes to the queue while there is credit, and reports whether it has moved any. c.out.mu
+// is held, so it moves a bounded amount.
+func (c *Client) serveLanes() (moved bool) {
+	p := &c.out.pace
 	before := p.held
-	for p.held > 0 && p.meter.credit > 0 && before-p.held < flushAt {
-		o.advance(p.lanes[0])
+	for p.held > 0 && c.hasCredit() && before-p.held < flushAt {
+		l := p.next()
+		if l == nil {
+			break
+		}
+		c.out.advance(l)
 	}
 	return p.held < before
 }
@@ -284,6 +290,13 @@ func (o *outbox) advance(l *lane) {
 	l.sizes, l.bytes = l.sizes[1:], l.bytes-n
 	p.held -= n
 	p.meter.spend(n)
+	l.sub.end = p.meter.queued
+	if l.listed > 0 {
+		l.listed--
+		p.listings.sent(l.sub)
+	} else if len(p.listings.subs) > 0 {
+		p.listings.cut += n
+	}
 
 	p.share += int64(n / len(p.lanes))
 	if !l.quiet {
@@ -298,20 +311,19 @@ func (o *outbox) advance(l *lane) {
 	heap.Fix(&p.lanes, l.index)
 }
 
-const (
-	infoReplyPrefix = `{"type":"io.nats.jetstream.api.v1.consumer_info_response"`
-	infoSubjectKey  = `"deliver_subject":"`
-)
-
-// precedeInfo lets a consumer's next delivery precede a reply that describes the consumer. If the reply overtook all of its
-// deliveries, nats-py would take the bucket for empty. o.mu is held.
-func (o *outbox) precedeInfo(data []byte) {
-	if !bytes.HasPrefix(data, []byte(infoReplyPrefix)) {
+// precedeInfo moves the next delivery of the consumer that a message of ClassInfo describes to the queue.
+func (c *Client) precedeInfo(info []byte) {
+	o := &c.out
+	o.mu.Lock()
+	waiting := o.pace.held > 0
+	o.mu.Unlock()
+	if !waiting || c.broker.Classifier == nil {
 		return
 	}
-	_, rest, _ := bytes.Cut(data, []byte(infoSubjectKey))
-	to, _, _ := bytes.Cut(rest, []byte(`"`))
-	if i := slices.IndexFunc(o.pace.lanes, func(l *lane) bool { return l.sub.subject == view(to) }); i >= 0 {
+	to := c.broker.Classifier.DeliverSubject(info)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if i := slices.IndexFunc(o.pace.lanes, func(l *lane) bool { return l.sub.subject == to }); i >= 0 {
 		o.advance(o.pace.lanes[i])
 	}
 }
@@ -332,25 +344,10 @@ func (o *outbox) dropLane(l *lane) {
 	o.bytes -= l.bytes
 	o.pace.held -= l.bytes
 	l.sub.lane = nil
+	if l.listed > 0 {
+		l.sub.listing = false
+		o.pace.listings.prune()
+	}
 	heap.Remove(&o.pace.lanes, l.index)
 	o.pace.wakePump()
-}
-
-// endLane empties the lane of a subscription that the client has ended. A watcher's messages are discarded. Those of another
-// consumer are sent, because a client that drains expects them before the next PONG, and they may never be repeated.
-func (c *Client) endLane(s *Sub) {
-	o := &c.out
-	o.mu.Lock()
-	kept := s.lane != nil && s.lane.kept
-	for kept && s.lane != nil {
-		o.advance(s.lane)
-	}
-	if s.lane != nil {
-		o.dropLane(s.lane)
-		c.countUnread(0)
-	}
-	o.mu.Unlock()
-	if kept {
-		c.flush(nil)
-	}
 }

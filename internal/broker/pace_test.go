@@ -126,13 +126,26 @@ func payload(text string, size int) []byte {
 }
 
 // deliverValues sends n numbered values as a watcher does.
-func deliverValues(a *Account, sid string, n, size int) {
-	out := Batch{Watcher: true}
+func deliverValues(a *Account, sid string, n, size int) { deliverAs(a, ClassWatch, sid, n, size) }
+
+func deliverAs(a *Account, class Class, sid string, n, size int) {
+	var out Batch
 	for i := range n {
-		a.Deliver(&out, "_INBOX."+sid, "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, payload(strconv.Itoa(i), size))
+		a.DeliverAs(&out, class, "_INBOX."+sid, "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, payload(strconv.Itoa(i), size))
 	}
 	out.Flush()
 }
+
+func roomOf(a *Account, to string, ahead int) int {
+	room, _ := a.Room(to, ahead)
+	return room
+}
+
+// plainClassifier keeps the reported classes, and takes a consumer's info for its deliver subject.
+type plainClassifier struct{}
+
+func (plainClassifier) Classify(m *Msg) Class             { return m.Class }
+func (plainClassifier) DeliverSubject(info []byte) string { return string(info) }
 
 func TestPacingKeepsTheLinkBusyAndLetsPongsPass(t *testing.T) {
 	for _, rate := range []int{mbit, 10 * mbit, 1000 * mbit} {
@@ -163,7 +176,7 @@ func TestPongOvertakesABackup(t *testing.T) {
 		a := New().Account(GlobalAccount)
 		s := connectSlow(t, a, mbit, "backup")
 		for range 16 {
-			a.Publish(nil, "_INBOX.backup", "$JS.SNAPSHOT.ACK.KV_b.x.1.1", nil, make([]byte, 128<<10))
+			a.PublishAs(nil, ClassChunk, ContentOther, "_INBOX.backup", "$JS.SNAPSHOT.ACK.KV_b.x.1.1", nil, make([]byte, 128<<10))
 		}
 		if took := s.ping(); took > 1500*time.Millisecond {
 			t.Errorf("a PONG takes %v", took)
@@ -222,7 +235,7 @@ func TestSmallValuesGetTheirShareBesideLargeOnes(t *testing.T) {
 		for range 400 {
 			for _, sid := range sids {
 				switch {
-				case a.Room("_INBOX."+sid, 0) == 0:
+				case roomOf(a, "_INBOX."+sid, 0) == 0:
 				case sid == "small":
 					deliverValues(a, sid, 80, 160)
 				default:
@@ -265,7 +278,8 @@ func TestConsumerInfoFollowsADelivery(t *testing.T) {
 		deliverValues(a, "busy", 100, 2000)
 		deliverValues(a, "new", 3, 10)
 		var out Batch
-		a.Publish(&out, "_INBOX.reply", "", nil, []byte(infoReplyPrefix+`,"config":{"deliver_subject":"_INBOX.new"}}`))
+		a.Broker().Classifier = plainClassifier{}
+		a.PublishAs(&out, ClassInfo, ContentOther, "_INBOX.reply", "", nil, []byte("_INBOX.new"))
 		out.Flush()
 		if first, reply := s.received("new"), s.received("reply"); len(first) != 1 || !first[0].at.Before(reply[0].at) {
 			t.Errorf("deliveries %v, reply %v", first, reply)
@@ -277,7 +291,7 @@ func TestNoHeartbeatArrivesAmongDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := New().Account(GlobalAccount)
 		connectSlow(t, a, mbit, "w")
-		beat := func() int { return a.Publish(nil, "_INBOX.w", "", []byte("NATS/1.0 100 Idle Heartbeat\r\n\r\n"), nil) }
+		beat := func() int { return a.DeliverAs(nil, ClassHeartbeat, "_INBOX.w", "", "_INBOX.w", "", nil, nil) }
 		deliverValues(a, "w", 100, 2000)
 		early := beat()
 		time.Sleep(time.Minute)
@@ -291,7 +305,7 @@ func TestAcknowledgedDeliveriesPrecedeAPong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := New().Account(GlobalAccount)
 		s := connectSlow(t, a, mbit, "worker")
-		out := Batch{Unpaced: true}
+		var out Batch
 		for range 100 {
 			a.Deliver(&out, "_INBOX.worker", "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, make([]byte, 2000))
 		}
@@ -308,9 +322,13 @@ func TestUnsubscribeDiscardsOnlyTheDeliveriesOfARemoteWatcher(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			a := New().Account(GlobalAccount)
 			s := connectSlow(t, a, mbit, "c")
-			out := Batch{Watcher: watcher}
+			var out Batch
+			from := Source{Class: ClassPaced}
+			if watcher {
+				from.Class = ClassWatch
+			}
 			for range 100 {
-				a.DeliverFrom(&out, Source{}, "_INBOX.c", "$KV.b.k", "$JS.ACK.KV_b.c.1", nil, make([]byte, 2000), true, nil)
+				a.DeliverFrom(&out, from, "_INBOX.c", "$KV.b.k", "$JS.ACK.KV_b.c.1", nil, make([]byte, 2000), true, nil)
 			}
 			out.Flush()
 			s.client.Unsubscribe("c", 0)
@@ -360,7 +378,7 @@ func TestOnlyAClientThatReadsNothingIsClosed(t *testing.T) {
 
 // fill delivers as long as there is room, and returns the bytes that then wait.
 func (s *slowSocket) fill(a *Account, sid string, ahead int) int {
-	for i := 0; i < 1000 && a.Room("_INBOX."+sid, ahead) > 0; i++ {
+	for i := 0; i < 1000 && roomOf(a, "_INBOX."+sid, ahead) > 0; i++ {
 		deliverValues(a, sid, 1, 100_000)
 	}
 	return s.pending()
@@ -376,7 +394,7 @@ func TestRoom(t *testing.T) {
 		if n := s.fill(a, "w", math.MaxInt); n < testPendingMax || n > testPendingMax+200_000 || s.wasClosed() {
 			t.Errorf("%d bytes of changes wait; closed: %v", n, s.wasClosed())
 		}
-		if a.Room("_INBOX.quiet", math.MaxInt) == 0 || a.Room("_INBOX.nobody", 0) == 0 {
+		if roomOf(a, "_INBOX.quiet", math.MaxInt) == 0 || roomOf(a, "_INBOX.nobody", 0) == 0 {
 			t.Error("another watcher has no room")
 		}
 	})
@@ -387,7 +405,7 @@ func TestObserverHoldsBackNoWatcher(t *testing.T) {
 		a := New().Account(GlobalAccount)
 		connectSlow(t, a, mbit, ">")
 		deliverValues(a, "w", 1000, 2000)
-		if a.Room("_INBOX.w", 0) == 0 {
+		if roomOf(a, "_INBOX.w", 0) == 0 {
 			t.Error("the watcher waits for a subscriber of all inboxes")
 		}
 	})
@@ -421,7 +439,7 @@ type route struct{ to *Account }
 
 func (r route) Forward(_ *Account, to string, m *Msg, plain bool, queues []string) {
 	var out Batch
-	r.to.DeliverFrom(&out, Source{}, to, m.Subject, m.Reply, m.Header, m.Data, plain, queues)
+	r.to.DeliverFrom(&out, Source{Class: m.Class}, to, m.Subject, m.Reply, m.Header, m.Data, plain, queues)
 	out.Flush()
 }
 
@@ -433,7 +451,7 @@ func TestWatcherWaitsForACrowdedRoute(t *testing.T) {
 	a := New().Account(GlobalAccount)
 	a.SubscribeRemote("_INBOX.>", "", crowdedRoute{})
 	a.SubscribeRemote("_INBOX.w.*", "", crowdedRoute{})
-	if a.Room("_INBOX.w.1", 0) != 0 || a.Room("_INBOX.observed", 0) == 0 {
+	if roomOf(a, "_INBOX.w.1", 0) != 0 || roomOf(a, "_INBOX.observed", 0) == 0 {
 		t.Error("only the watcher whose own client is behind the route must wait")
 	}
 }
@@ -458,17 +476,17 @@ func TestWatcherOnAnotherServerIsPaused(t *testing.T) {
 		s := connectSlow(t, near, 10*mbit, "w", "quiet")
 		sent := 0
 		for i := 0; i < 100_000 && sent < 300; i++ {
-			if far.Room("_INBOX.w", 0) > 0 {
+			if roomOf(far, "_INBOX.w", 0) > 0 {
 				deliverValues(far, "w", 1, 100_000)
 				sent++
 			}
 			time.Sleep(time.Millisecond)
-			if far.Room("_INBOX.quiet", 0) == 0 || s.pending() > testPendingMax+500_000 {
+			if roomOf(far, "_INBOX.quiet", 0) == 0 || s.pending() > testPendingMax+500_000 {
 				t.Fatalf("%d bytes wait, or the quiet watcher is paused", s.pending())
 			}
 		}
 		time.Sleep(10 * time.Second)
-		if n := len(s.received("w")); n != 300 || far.Room("_INBOX.w", 0) == 0 {
+		if n := len(s.received("w")); n != 300 || roomOf(far, "_INBOX.w", 0) == 0 {
 			t.Errorf("%d of 300 values arrived, or the watcher is still paused", n)
 		}
 	})
@@ -502,7 +520,7 @@ func TestPausedWatcherGetsItsShareBesideALocalOne(t *testing.T) {
 		deliverValues(far, "remote", 3, 100_000)
 		for range 600 {
 			s.fill(near, "local", math.MaxInt)
-			if far.Room("_INBOX.remote", 0) > 0 {
+			if roomOf(far, "_INBOX.remote", 0) > 0 {
 				deliverValues(far, "remote", 1, 100_000)
 			}
 			time.Sleep(100 * time.Millisecond)
@@ -534,7 +552,8 @@ func TestSeededPacingKeepsEachSubscriptionInOrder(t *testing.T) {
 				case 1: // A status.
 					a.Publish(&out, "_INBOX."+sid, "", nil, data)
 				default:
-					a.Deliver(&out, "_INBOX."+sid, "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, data)
+					class := ClassPaced + Class(rng.IntN(int(ClassChunk)))
+					a.DeliverAs(&out, class, "_INBOX."+sid, "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, data)
 				}
 				sent[sid]++
 			}
@@ -547,7 +566,7 @@ func TestSeededPacingKeepsEachSubscriptionInOrder(t *testing.T) {
 						t.Fatalf("seed %d: message %d of %s is %q", seed, i, sid, m.text)
 					}
 				}
-				if len(got) != sent[sid] || s.pending() != 0 {
+				if len(got) != sent[sid] || s.pending() != 0 || a.broker.waiting.Load() != 0 {
 					t.Fatalf("seed %d: %s received %d of %d; %d bytes wait", seed, sid, len(got), sent[sid], s.pending())
 				}
 			}

@@ -68,6 +68,7 @@ func anyRemote(plain [][]*Sub) bool {
 type Source struct {
 	Cluster string // set if the message came over a leaf connection; see Msg.Origin
 	Content Content
+	Class   Class
 }
 
 // DeliverFrom delivers a message that another server forwarded. It reaches only the subscriptions that were announced
@@ -81,6 +82,8 @@ func (a *Account) deliver(out *Batch, t *msgtrace.Trace, from Source, to, subj, 
 	defer out.pop(f)
 	to, f.msg = addressed(to, subj, reply, hdr, data)
 	f.msg.Account, f.msg.Out, f.msg.Trace, f.msg.Content = a, out, t, from.Content
+	f.msg.Class = from.Class
+	a.broker.classify(&f.msg)
 	if from.Cluster != "" {
 		f.msg.origin.beyond = &Beyond{Cluster: from.Cluster}
 	}

@@ -20,6 +20,9 @@ const (
 
 	// shareBytes is the turn of a watcher whose lane is empty while others have filled theirs.
 	shareBytes = 16 << 10
+
+	// keptMin is the least amount at which the watcher of a lane that cannot be discarded is paused.
+	keptMin = 1 << 20
 )
 
 // CrowdedRemote is a Remote that drops messages when too many wait for it.
@@ -30,9 +33,10 @@ type CrowdedRemote interface {
 
 // Room returns how many bytes a watcher may deliver to a subject or Address now. If that is 0, it must ask again later.
 // ahead is how many bytes it would like to keep waiting beyond those that the link needs. The limit of the connection
-// applies in any case. Subscriptions that span many inboxes belong to observers, and hold back no watcher.
-func (a *Account) Room(to string, ahead int) int {
-	room := math.MaxInt
+// and the server's bound apply in any case. Subscriptions that span many inboxes belong to observers, and hold back no
+// watcher. paused is set if the client's server has asked for the wait.
+func (a *Account) Room(to string, ahead int) (room int, paused bool) {
+	room = math.MaxInt
 	subj, reach := SplitAddress(to)
 	remote := false
 	a.eachPlain(subj, func(s *Sub) {
@@ -52,11 +56,11 @@ func (a *Account) Room(to string, ahead int) int {
 	if remote {
 		a.eachPlain(PausePrefix+subj, func(s *Sub) {
 			if s.pauses() {
-				room = 0
+				room, paused = 0, true
 			}
 		})
 	}
-	return room
+	return room, paused
 }
 
 // eachPlain calls fn for each subscription that matches the subject and has no queue group.
@@ -79,6 +83,10 @@ func (c *Client) room(s *Sub, ahead int) int {
 	defer c.out.mu.Unlock()
 	p := &c.out.pace
 	switch refill := min(max(2*p.meter.window, refillMin), windowMax); {
+	case c.broker.Crowded() && !s.broad():
+		if !c.lags(s) && !c.full(p.held/3*2) {
+			return crowdedTurn
+		}
 	case p.held < max(refill, ahead) && !c.full(p.held), s.broad():
 		return math.MaxInt
 	case s.lane == nil && !c.full(p.held/3*2): // Other watchers must not delay a quiet one.
@@ -103,27 +111,33 @@ func (s *Sub) pauses() bool {
 	return ok && !(&Sub{subject: inbox}).broad()
 }
 
-// needsPause reports whether the lane's watcher must be paused if the client is full. A quiet one need not.
-func (l *lane) needsPause() bool { return l.remote && !l.paused && l.bytes > shareBytes }
+// keptMax is the size of a lane that cannot be discarded from which its watcher is paused. The lane is sent when the
+// client unsubscribes or the server stops, and delays all else then.
+func (p *pacer) keptMax() int { return max(2*p.meter.window, keptMin) }
 
-// lanesToPause returns the subscriptions whose remote watchers must now pause. If any are paused, it also reports whether
-// they may continue. c.out.mu is held.
-func (c *Client) lanesToPause(anyPaused bool) (crowded []*Sub, eased bool) {
+// mustPause reports whether another server must stop filling a lane. A quiet watcher need not. c.out.mu is held.
+func (c *Client) mustPause(l *lane) bool {
 	p := &c.out.pace
-	switch {
-	case c.full(p.held):
-		for _, l := range p.lanes {
-			if l.needsPause() {
-				l.paused, crowded = true, append(crowded, l.sub)
-			}
-		}
-	case anyPaused && !c.full(2*p.held):
-		for _, l := range p.lanes {
-			l.paused = false
-		}
-		eased = true
+	return l.bytes > shareBytes && (c.full(p.held) || c.broker.Crowded() || l.kept && l.bytes > p.keptMax())
+}
+
+// resumable returns the paused subscriptions that may continue: half of each limit is free, or their lane is empty. These
+// must not wait for room, because other watchers can use it up forever. The limit is that of Client.room. c.out.mu is held.
+func (c *Client) resumable(paused pauses) (subs []*Sub) {
+	p := &c.out.pace
+	if len(paused) == 0 || c.full(p.held/3*2) {
+		return nil
 	}
-	return crowded, eased
+	eased := !c.full(2*p.held) && c.broker.waiting.Load() <= c.broker.WaitingMax/2
+	for s := range paused { // order: each is independent
+		switch l := s.lane; {
+		case l == nil:
+			subs = append(subs, s)
+		case eased && (!l.kept || l.bytes <= p.keptMax()/2):
+			l.paused, subs = false, append(subs, s)
+		}
+	}
+	return subs
 }
 
 // pauses maps a client's subscriptions to those that ask the other servers to pause them. Client.pump owns it.
@@ -134,6 +148,13 @@ func (p pauses) add(subs []*Sub) {
 		if p[s] == nil {
 			p[s] = s.account.SubscribeWide(PausePrefix+s.subject, "", func(*Msg) {})
 		}
+	}
+}
+
+func (p pauses) remove(subs []*Sub) {
+	for _, s := range subs {
+		p[s].Close()
+		delete(p, s)
 	}
 }
 

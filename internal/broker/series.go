@@ -37,15 +37,15 @@ func (s *Series) Reaches(to, queue string) bool {
 	return s.out != nil && s.to == to && s.queue == queue
 }
 
-// Deliver sends the next message of the series. It acts like Account.Deliver with the series' subject and queue group.
-func (s *Series) Deliver(subj, reply string, hdr, data []byte) {
+// Deliver sends the next message of the series. It acts like Account.DeliverAs with the series' subject and queue group.
+func (s *Series) Deliver(class Class, subj, reply string, hdr, data []byte) {
 	if s.sole == nil || s.sole.closed.Load() {
-		s.account.Deliver(s.out, s.to, s.queue, subj, reply, hdr, data)
+		s.account.DeliverAs(s.out, class, s.to, s.queue, subj, reply, hdr, data)
 		return
 	}
 	f := s.out.push()
 	f.delivery.to, f.msg = addressed(s.to, subj, reply, hdr, data)
-	f.msg.Account, f.msg.Out = s.account, s.out
+	f.msg.Account, f.msg.Out, f.msg.Class = s.account, s.out, class
 	f.delivery.batch, f.delivery.msg = s.out, &f.msg
 	s.sole.client.deliver(&f.delivery, s.sole)
 	s.out.pop(f)

@@ -30,7 +30,7 @@ func TestSeriesEqualsSingleMessages(t *testing.T) {
 		s := a.SeriesTo(&out, to, queue)
 		for i := range 3 {
 			if subj := fmt.Sprint("key.", i); series {
-				s.Deliver(subj, "ack", nil, []byte("v"))
+				s.Deliver(ClassDirect, subj, "ack", nil, []byte("v"))
 			} else {
 				a.Deliver(&out, to, queue, subj, "ack", nil, []byte("v"))
 			}

@@ -28,6 +28,7 @@ type Msg struct {
 	foreign  bool   // A client of another account has sent it, which has no rights in this one.
 
 	Content   Content
+	Class     Class
 	openReply bool // see Verdict.OpenReply
 }
 
@@ -70,6 +71,8 @@ type Sub struct {
 	lane       *lane     // nil unless messages are waiting
 	laneClosed time.Time // when its last lane ran empty
 	laneDue    int64     // lane.due at that time
+	end        int64     // the meter's position after its last message in the queue
+	listing    bool      // more of a listing is expected
 }
 
 // Subject is the pattern subscribed to.

@@ -21,8 +21,9 @@ const (
 	unreadProgress = 256 << 10
 	unreadStall    = 500 * time.Millisecond
 
-	// A connection is lagging if it has more than unreadLagBytes unread and has been charged for unreadLag. The server
-	// paces deliveries and batched gets at half that size, so they alone never make a connection lag.
+	// A connection is lagging if it has more than unreadLagBytes unread and has been charged for unreadLag. Batched gets
+	// and deliveries without a lane stop at half that size. A lane can hold more, but only while the account is within three
+	// quarters of its budget; see Client.full.
 	unreadLagBytes = 8 << 20
 	unreadLag      = 2 * time.Second
 
@@ -58,9 +59,12 @@ type unreadCharge struct {
 	acknowledged uint64 // Conn.Acknowledged at the last progress that it proved
 }
 
-// countUnread updates the account's budget after the outbox has changed. written is the number of bytes that the socket
-// has just accepted. c.out.mu is held.
+// countUnread updates the server's bound and the account's budget after the outbox has changed. written is the number of
+// bytes that the socket has just accepted. c.out.mu is held.
 func (c *Client) countUnread(written int) {
+	if o := &c.out; o.pace.held|o.counted != 0 || o.blocked {
+		c.countWaiting()
+	}
 	if c.out.bytes > unreadFree || c.out.charge.bytes > 0 {
 		c.chargeUnread(written)
 	}

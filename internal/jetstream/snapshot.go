@@ -282,15 +282,15 @@ func (w *chunks) send(withReply bool) error {
 	if err := w.room(len(w.buf)); err != nil {
 		return err
 	}
-	var reply string
-	if w.index++; withReply {
-		reply = fmt.Sprintf("%s%d.%d", w.ack, len(w.buf), w.index)
+	reply, class, content := "", broker.ClassDirect, broker.ContentOther
+	w.index++
+	if withReply {
+		reply, class = fmt.Sprintf("%s%d.%d", w.ack, len(w.buf), w.index), broker.ClassChunk
 	}
 	if w.bucket {
-		w.account.PublishPrivate(nil, w.to, reply, nil, w.buf)
-	} else {
-		w.account.Publish(nil, w.to, reply, nil, w.buf)
+		content = broker.ContentPrivate
 	}
+	w.account.PublishAs(nil, class, content, w.to, reply, nil, w.buf)
 	w.buf = w.buf[:0]
 	return nil
 }

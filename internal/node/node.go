@@ -43,6 +43,7 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/internal/monitor/system"
 	"github.com/cleatkv/cleat/internal/server"
@@ -241,6 +242,8 @@ func (n *node) makeFront() error {
 	c := n.cfg.Load()
 	n.broker = broker.New()
 	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain, Users: n.lookUpUser, Forwards: n.forwardsAPI}
+	n.broker.Classifier = delivery.Classifier{}
+	n.broker.WaitingMax = waitingMax()
 	n.broker.Granted = n.reviews.login
 	n.broker.Logger = n.log.Logger
 	if c.SystemAccount != "" {

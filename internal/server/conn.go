@@ -244,7 +244,11 @@ func (c *conn) fail(err error, reason Reason) {
 // end lets the output be written and closes then. It may be called from any goroutine.
 func (c *conn) end(reason Reason) {
 	c.note(reason)
-	c.client.Finish()
+	if c.srv.hasPeers() {
+		c.client.FinishMoving()
+	} else {
+		c.client.Finish()
+	}
 }
 
 // readFailed ends the connection after a read that failed.

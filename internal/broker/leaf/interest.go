@@ -133,8 +133,6 @@ func (c *conn) announcedQueue(i *broker.Interest) (queue string, ok bool) {
 		return "", false // The interest came from the remote's cluster.
 	case strings.HasPrefix(i.Subject, loopPrefix):
 		return i.Queue, true
-	case strings.HasPrefix(i.Subject, broker.PausePrefix):
-		return "", false // It concerns only this cluster.
 	case c.isolated && i.Beyond != nil, !c.perms.mayAnnounce(i.Subject):
 		return "", false
 	case !c.beyond.Hub:

@@ -91,6 +91,7 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	c.Tell(broker.KnowsAddresses, true)
 	c.Tell(leafCapability, true)
 	c.Tell(watcherCapability, true)
+	c.Tell(classCapability, true)
 	c.WatchPeers(r.peerChanged)
 	if c.MessagesOnly() {
 		startRelay(r)
@@ -373,8 +374,8 @@ func (f *far) forgetLocked() {
 //
 //	| flags 1 | queues uvarint | account, to, subject, reply, queues..., header, data |
 //
-// In flags, bit 0 is the argument plain, and bit 7 is flagWatcher. Bits 1 to 6 hold the broker.Content plus one, or 0 if that
-// is not reported.
+// In flags, bit 0 is the argument plain. Bits 1 to 3 hold the broker.Content plus one, or 0 if that is not reported. See
+// class.go for bits 4 to 7.
 func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, queues []string) {
 	to, reply := f.r.readable(f.server, to), f.r.readable(f.server, m.Reply)
 	var flags byte
@@ -384,9 +385,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	if plain {
 		flags |= 1
 	}
-	if m.Out != nil && m.Out.Watcher && f.r.cluster.Told(f.server, watcherCapability) != nil {
-		flags |= flagWatcher
-	}
+	flags |= f.classFlags(m.Class)
 	kind, origin := peer.KindMessage, m.Origin()
 	if m.Trace != nil {
 		kind = peer.KindTraced
@@ -414,12 +413,6 @@ func (f *far) Crowded() bool { return f.r.cluster.Crowded(f.server, peer.LaneReq
 
 // contentCapability is announced by servers that understand broker.Content and shared addresses.
 const contentCapability = "content"
-
-// flagWatcher carries broker.Batch.Watcher, to servers that announce watcherCapability.
-const (
-	flagWatcher       = 1 << 7
-	watcherCapability = "watcher_flag"
-)
 
 // leafCapability is announced in the handshake by servers that support leaf connections. Servers without it are not
 // told about subscriptions from leaf nodes, because they would route messages back to the cluster that sent them.
@@ -483,8 +476,8 @@ func (r *Routes) deliverTraced(from uint64, payload []byte) error {
 func (r *Routes) deliverFrom(cluster string, tracer *msgtrace.Peer, payload []byte) error {
 	d := fields.Reader{B: payload}
 	flags, queues := d.Byte(), d.Uvarint()
-	plain, from := flags&1 != 0, broker.Source{Cluster: cluster, Content: broker.ContentUnknown}
-	if reported := (flags &^ flagWatcher) >> 1; reported > 0 {
+	plain, from := flags&1 != 0, broker.Source{Cluster: cluster, Content: broker.ContentUnknown, Class: classOf(flags)}
+	if reported := (flags >> 1) & 7; reported > 0 {
 		from.Content = min(broker.Content(reported-1), broker.ContentUnknown)
 	}
 	if queues > uint64(len(payload)) {
@@ -502,7 +495,7 @@ func (r *Routes) deliverFrom(cluster string, tracer *msgtrace.Peer, payload []by
 	if len(header) == 0 {
 		header = nil
 	}
-	out := broker.Batch{Watcher: flags&flagWatcher != 0}
+	var out broker.Batch
 	if a := r.broker.Account(s[0]); tracer != nil {
 		a.DeliverTraced(&out, *tracer, from, s[1], s[2], s[3], header, data, plain, s[4:])
 	} else {

@@ -28,8 +28,10 @@ type Consumer struct {
 	created      int64
 	pushWatcher  bool // unreplicated push consumer without acknowledgements
 	acknowledged bool // its ack policy is not none
-	durable      bool // it has a durable name
-	paced        bool // it is a bucket's watcher; see pace.go
+	paced        bool // it reads a bucket without acknowledgements; see pace.go
+
+	class   broker.Class // of its deliveries
+	listing uint64       // the deliveries that are left of its listing; guarded by sending
 
 	replicated bool   // its progress is recorded in the stream's log; see journal
 	term       uint64 // the Raft term in which a replicated consumer started; it ends with that term
@@ -60,6 +62,8 @@ type Consumer struct {
 	configBytes int64 // charged to the account for the configuration; guarded by mu
 	tracked     int   // messages included in set.tracking; guarded by mu
 	throttled   bool  // it is listed in Service.throttled; guarded by mu
+
+	restart restart // guarded by mu
 
 	takenOver bool // it continues a watcher whose server was lost; guarded by mu
 	progress  viewProgress
@@ -242,8 +246,9 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if c.acknowledged {
 		c.limitTracked()
 	}
-	t.BytesMax = c.turnBytes()
+	t.BytesMax = c.turnBytes(t.Now)
 	d.more, d.blocked = c.machine.Run(t), t.BytesMax == 0
+	c.restart.sent += t.Bytes()
 	if c.removals != nil {
 		c.removals.Report(c.machine, t)
 	}
@@ -270,20 +275,17 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 // send publishes the output of a turn.
 func (c *Consumer) send(out *broker.Batch, t *consumer.Turn) {
 	var series broker.Series
-	watcher := c.paced && !c.durable
-	out.Watcher, out.Unpaced = watcher, !watcher
-	defer func() { out.Watcher, out.Unpaced = false, false }()
 	for i := range t.Out {
 		switch o := &t.Out[i]; {
 		case o.Advisory != nil:
 			c.set.advise(out, c.name, o.Advisory)
 		case series.Reaches(o.To, o.Queue):
-			series.Deliver(o.Subject, o.Reply, o.Header, o.Data)
+			series.Deliver(c.classOf(o), o.Subject, o.Reply, o.Header, o.Data)
 		case i+1 < len(t.Out) && t.Out[i+1].To == o.To:
 			series = c.set.account.SeriesTo(out, o.To, o.Queue)
-			series.Deliver(o.Subject, o.Reply, o.Header, o.Data)
+			series.Deliver(c.classOf(o), o.Subject, o.Reply, o.Header, o.Data)
 		default:
-			c.set.account.Deliver(out, o.To, o.Queue, o.Subject, o.Reply, o.Header, o.Data)
+			c.set.account.DeliverAs(out, c.classOf(o), o.To, o.Queue, o.Subject, o.Reply, o.Header, o.Data)
 		}
 	}
 }

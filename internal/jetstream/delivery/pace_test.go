@@ -59,6 +59,14 @@ func (g *group) consumeOnFullSocket(cfg api.ConsumerConfig) *fullSocket {
 	return s
 }
 
+// watchOnFullSocket starts an ordered pull consumer, which has no flow control to hold it back.
+func (g *group) watchOnFullSocket() *fullSocket {
+	g.t.Helper()
+	s := g.consumeOnFullSocket(api.ConsumerConfig{MaxDeliver: 1, Replicas: 1, MemoryStorage: true})
+	g.account.Publish(nil, "$JS.API.CONSUMER.MSG.NEXT.KV_b.c", "D.c", nil, []byte(`{"batch":100000}`))
+	return s
+}
+
 func (g *group) putLarge(prefix string, bytes int) {
 	for i := range bytes / testValueBytes {
 		g.apply(stream.AppendPublish(nil, fmt.Sprint("$KV.b.", prefix, i), nil, make([]byte, testValueBytes)))
@@ -101,7 +109,7 @@ func TestWatcherRunsAheadOnlyWithChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := bucket(t)
 		g.putLarge("initial", viewAhead*3/2)
-		s := g.consumeOnFullSocket(api.ConsumerConfig{DeliverSubject: "D.c"})
+		s := g.watchOnFullSocket()
 		if pending := s.settled(); pending > 1<<20 {
 			t.Errorf("%d bytes of initial values wait", pending)
 		}
@@ -112,7 +120,7 @@ func TestWatcherRunsAheadOnlyWithChanges(t *testing.T) {
 	})
 	synctest.Test(t, func(t *testing.T) {
 		g := bucket(t)
-		s := g.consumeOnFullSocket(api.ConsumerConfig{DeliverSubject: "D.c"})
+		s := g.watchOnFullSocket()
 		g.putLarge("change", viewAhead*3/2)
 		if pending := s.settled(); pending < viewAhead*3/2 {
 			t.Errorf("only %d bytes of changes wait", pending)
@@ -132,4 +140,63 @@ func TestUnsubscribeKeepsTheDeliveriesOfADurableConsumer(t *testing.T) {
 			t.Errorf("%d of %d bytes are left", after, before)
 		}
 	})
+}
+
+// An ephemeral consumer that is not ordered never repeats a delivery either. Little may wait, because it is all sent.
+func TestUnsubscribeKeepsTheFewDeliveriesOfAPlainConsumer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := bucket(t)
+		s := g.consumeOnFullSocket(api.ConsumerConfig{DeliverSubject: "D.c"})
+		g.putLarge("k", 8<<20)
+		before := s.settled()
+		s.client.Unsubscribe("1", 0)
+		counted := int(g.set.Get("c").Info().Delivered.Consumer) * testValueBytes
+		if after := s.settled(); before > 1<<20 || after != before || counted == 0 || after < counted {
+			t.Errorf("%d of %d bytes are left, and %d count as delivered", after, before, counted)
+		}
+	})
+}
+
+func TestEveryConsumerWaitsBeyondTheServersBound(t *testing.T) {
+	for _, stream := range []string{"KV_b", "COPY"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := bucket(t)
+			g.initial.Name = stream
+			g.account.Broker().WaitingMax = 1 << 20
+			s := g.consumeOnFullSocket(api.ConsumerConfig{DeliverSubject: "D.c", Durable: "c"})
+			s.client.Send(nil, string(make([]byte, 2<<20)))
+			s.client.Flush()
+			g.putLarge("k", 8<<20)
+			if pending := s.settled() - 2<<20; pending < testValueBytes || pending > 2*testValueBytes {
+				t.Errorf("%s: %d bytes of deliveries wait", stream, pending)
+			}
+		})
+	}
+}
+
+func TestRestartAfterAPause(t *testing.T) {
+	const ms = int64(time.Millisecond)
+	for _, c := range []struct {
+		name            string
+		pause           int64
+		atLeast, atMost int // in the first 50 ms after the pause
+	}{{"slow link", 4000 * ms, restartBytesMin, 4 * restartBytesMin}, {"fast link", 40 * ms, 4 << 20, 16 << 20}} {
+		var r restart
+		now := 1000_000 * ms
+		if r.room(now, false) < turnBytesMax {
+			t.Fatal("a consumer that was never paused is limited")
+		}
+		r.sent = 4 << 20
+		r.room(now, true)
+		now += c.pause
+		for end := now + 50*ms; now < end; now += ms {
+			r.sent += r.room(now, false)
+		}
+		if r.sent < c.atLeast || r.sent > c.atMost {
+			t.Errorf("%s: %d bytes were sent", c.name, r.sent)
+		}
+		if r.room(now+600*ms, false) < turnBytesMax {
+			t.Errorf("%s: the limit has not ended", c.name)
+		}
+	}
 }

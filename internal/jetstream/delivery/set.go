@@ -287,8 +287,10 @@ func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Re
 		return false
 	}
 	c.acknowledged = cfg.AckPolicy != api.AckNone
-	c.durable = cfg.Durable != ""
 	c.paced = !c.acknowledged && strings.HasPrefix(s.group.Name(), "KV_")
+	if c.paced {
+		c.class = watcherClass(cfg)
+	}
 	c.held = true // Until it is added.
 	added := false
 	defer func() {
@@ -299,7 +301,13 @@ func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Re
 			}
 		}
 	}()
-	if err := c.frozen(true, consumer.Filters(cfg), func(r *stream.FrozenView) { c.machine = create(r) }); err != nil {
+	start := func(r *stream.FrozenView) {
+		c.machine = create(r)
+		if c.class != broker.ClassDirect && isListing(cfg) {
+			c.listing = c.machine.Pending()
+		}
+	}
+	if err := c.frozen(true, consumer.Filters(cfg), start); err != nil {
 		s.svc.opts.Logger.Error("Failed to start consumer", "account", s.group.Account(), "stream", s.group.Name(), "consumer", c.name, "error", err)
 		return false
 	}

@@ -49,8 +49,18 @@ type Out struct {
 	Reply    string
 	Header   []byte
 	Data     []byte
+	Kind     OutKind
 	Advisory *Advisory // instead of all the above: an event to be published
 }
+
+// OutKind is what an Out means to its client.
+type OutKind uint8
+
+const (
+	OutStatus    OutKind = iota // a flow control request, the end of a pull request, or an event of the feed
+	OutDelivery                 // a message of the stream
+	OutHeartbeat                // an idle heartbeat
+)
 
 // AdvisoryKind tells advisories apart.
 type AdvisoryKind uint8
@@ -172,6 +182,7 @@ func (t *Turn) silence(err error) {
 func (t *Turn) room() bool { return t.msgs < t.MsgsMax && t.bytes < t.BytesMax }
 
 func (t *Turn) message(o Out) {
+	o.Kind = OutDelivery
 	t.msgs++
 	t.bytes += len(o.Header) + len(o.Data) + len(o.Subject) + len(o.Reply)
 	t.Out = append(t.Out, o)
@@ -211,7 +222,7 @@ func (t *Turn) heartbeat(to, queue string, c *Consumer, stalled string) {
 		h = append(h, stalled...)
 	}
 	h = append(h, "\r\n\r\n"...)
-	t.Out = append(t.Out, Out{To: to, Queue: queue, Subject: to, Header: h})
+	t.Out = append(t.Out, Out{To: to, Queue: queue, Subject: to, Header: h, Kind: OutHeartbeat})
 }
 
 // headerOnly returns the header block of a delivery without the body. It has the body's length. No copy stores such a

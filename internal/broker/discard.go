@@ -1,0 +1,72 @@
+package broker
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// drainSpan is the time within which a client that drains its connection ends all of its subscriptions.
+const drainSpan = time.Second
+
+// endLane empties the lane of a subscription that the client has ended. A client that drains expects the deliveries before
+// the next PONG, but a watcher that stops sends the same UNSUB, and its backlog would delay the renewals of locks. So the
+// lane is discarded if its classes allow that, unless sending it can do no such harm.
+func (c *Client) endLane(s *Sub) {
+	if s.isReplyInbox() {
+		c.mu.Lock()
+		c.repliesEnded = time.Now()
+		c.mu.Unlock()
+	}
+	draining := c.draining()
+	o := &c.out
+	o.mu.Lock()
+	send := s.lane != nil && (s.lane.kept || draining || o.pace.held <= o.pace.meter.window)
+	for send && s.lane != nil {
+		o.advance(s.lane)
+		o.pace.wakePump()
+	}
+	if s.lane != nil {
+		o.dropLane(s.lane)
+		c.countUnread(0)
+	}
+	if s.listing {
+		o.pace.listings.prune()
+	}
+	o.mu.Unlock()
+	if send {
+		c.flush(nil)
+	}
+}
+
+// draining reports whether the client has just ended its last subscription to replies, as the Python and JavaScript
+// clients do first when they drain a connection. It can then renew no lock anyway.
+func (c *Client) draining() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.repliesEnded.IsZero() || time.Since(c.repliesEnded) > drainSpan {
+		return false
+	}
+	for _, s := range c.subs { // order: any will do
+		if s.isReplyInbox() {
+			c.repliesEnded = time.Time{}
+			return false
+		}
+	}
+	return true
+}
+
+// isReplyInbox reports whether the subscription is like the one through which a client receives all of its replies.
+func (s *Sub) isReplyInbox() bool {
+	return strings.HasSuffix(s.subject, ".*") && hasUniqueToken(s.subject)
+}
+
+// discardResumable discards the waiting deliveries that the client will ask another server for. o.mu is held.
+func (o *outbox) discardResumable() {
+	o.finishListings()
+	for _, l := range slices.Clone(o.pace.lanes) {
+		if !l.kept && !l.backup {
+			o.dropLane(l)
+		}
+	}
+}
