@@ -39,6 +39,7 @@ const policy = `
 	# The machine: syncs and sockets.
 	sys/aio < sys/disk;
 	sys/gather < replica, cluster/peer;
+	sys/dialname < cluster/peer, broker/leaf;
 	sys/rawio < cluster/peer, server, broker/leaf;
 	sys/preauth < cluster/peer, server, broker/leaf;
 	sys/bufpool < storage/filelog, cluster/peer, server;
@@ -106,7 +107,7 @@ const policy = `
 	cli/setup, cli/backup, node < cli/setup/preflight;
 	cli/setup/preflight, cli/clusterview < cli/setup/rollout < cmd/cleat;
 	cli/setup, cli/clusterview, sys/durable < cli/setup/kube < cmd/cleat;
-	config, sys/escape < node/logging, cli;
+	config, sys/escape, sys/logpipe < node/logging, cli;
 	sys/escape < monitor;
 	monitor/console, cli/inspect, cli/adopt, cli/clusterview, node, node/logging < cmd/cleat;
 `

@@ -141,11 +141,6 @@ func (o Options) withDefaults() *Options {
 	if o.HoldsWrites == nil {
 		o.HoldsWrites = func() bool { return false }
 	}
-	if o.Dial == nil {
-		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", address)
-		}
-	}
 	return &o
 }
 

@@ -6,12 +6,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/dialname"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/wire"
 )
@@ -139,9 +141,7 @@ func (d *dialer) backOff(delay time.Duration) {
 
 // connect opens a connection and runs it until it closes. It returns an error only if it was never established.
 func (d *dialer) connect(ctx context.Context, u *url.URL) error {
-	dialCtx, cancel := context.WithTimeout(ctx, cmp.Or(d.remote.DialTimeout, dialTimeoutDefault))
-	nc, err := d.svc.options().Dial(dialCtx, u.Host)
-	cancel()
+	nc, err := d.dial(ctx, u.Host)
 	if err != nil {
 		return err
 	}
@@ -160,6 +160,16 @@ func (d *dialer) connect(ctx context.Context, u *url.URL) error {
 	}
 	c.cleanup(c.readLoop())
 	return nil
+}
+
+func (d *dialer) dial(ctx context.Context, address string) (net.Conn, error) {
+	timeout, given := cmp.Or(d.remote.DialTimeout, dialTimeoutDefault), d.svc.options().Dial
+	if given == nil {
+		return dialname.Dial(ctx, address, timeout)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return given(ctx, address)
 }
 
 // updateInfo learns the remote cluster's current leaf URLs from an INFO that arrives on an established connection.

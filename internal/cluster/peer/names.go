@@ -7,13 +7,12 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/dialname"
 )
 
 // Dialing a host name reaches only the first of its addresses that accepts a connection. That is enough for a name of
 // one server. To find all servers behind a name, DialEach also dials each address by itself.
-
-// lookupTimeout exceeds dialTimeout, so a name that can be dialed can also be resolved.
-const lookupTimeout = 5 * time.Second
 
 // Resolver returns the addresses of a host name.
 type Resolver func(ctx context.Context, host string) ([]netip.Addr, error)
@@ -89,7 +88,7 @@ func (t *Transport) hostName(route string) (string, bool) {
 // resolve looks up a route's host and dials its addresses. A failed lookup discards the earlier answer, because those
 // addresses may since have been given to another cluster.
 func (t *Transport) resolve(route, host string, l *lookup) {
-	ctx, cancel := context.WithTimeout(t.ctx, lookupTimeout)
+	ctx, cancel := context.WithTimeout(t.ctx, dialname.LookupTimeout)
 	defer cancel()
 	var ips []netip.Addr
 	if found, err := t.opts.Resolve(ctx, host); err == nil {

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/dialname"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
@@ -173,7 +174,7 @@ func Listen(o Options, h Handler) (*Transport, error) {
 	}
 	if o.Dial == nil {
 		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
-			return (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
+			return dialname.Dial(ctx, address, dialTimeout)
 		}
 	}
 	if o.ListenOn == nil {
