@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/sys/child"
+	"github.com/cleatkv/cleat/internal/sys/logpipe"
 )
 
 // addConnectionFlags adds the connection flags to root, so that they may stand before or after a
@@ -70,7 +71,7 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 	return func(cmd *cobra.Command, args []string) error {
 		ctx, stop := child.InterruptContext(context.Background())
 		defer stop()
-		session, err := k.options.Connect(ctx, os.Stderr)
+		session, err := k.options.Connect(ctx, logpipe.Stderr)
 		if err != nil {
 			return interrupted(ctx, err)
 		}

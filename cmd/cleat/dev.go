@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/dev"
 	"github.com/cleatkv/cleat/internal/sys/child"
+	"github.com/cleatkv/cleat/internal/sys/logpipe"
 )
 
 func newDevCommand(options *cli.Options) *cobra.Command {
@@ -39,7 +40,7 @@ To try a failure, run one of the commands below in another terminal.`,
 			case !given:
 				servers = 0 // As many as there are.
 			}
-			return dev.Run(dev.Options{Dir: dir, Servers: servers, Port: port, Self: self(), Out: cmd.OutOrStdout()})
+			return dev.Run(dev.Options{Dir: dir, Servers: servers, Port: port, Self: self(), Out: cli.Escaping(logpipe.Stdout)})
 		},
 	}
 	f := cmd.Flags()

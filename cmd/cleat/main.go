@@ -18,6 +18,7 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/node"
 	"github.com/cleatkv/cleat/internal/sys/child"
+	"github.com/cleatkv/cleat/internal/sys/logpipe"
 )
 
 // serverName is the name under which the binary behaves as nats-server does: images and units call
@@ -25,7 +26,9 @@ import (
 const serverName = "nats-server"
 
 func main() {
-	os.Exit(dispatch(os.Args))
+	code := dispatch(os.Args)
+	logpipe.Flush()
+	os.Exit(code)
 }
 
 // dispatch shows the face that the arguments ask for and returns the exit code.
@@ -93,6 +96,7 @@ func newRootCommand(options *cli.Options) *cobra.Command {
 		}
 		return group(cmd, args)
 	}
+	root.PersistentPreRun = protectLog
 	addConnectionFlags(root, options)
 	root.SetUsageFunc(printUsage)
 	root.AddCommand(newConnectionTopic(root), newServerCommand(), newDevCommand(options), newVersionCommand(), newKVCommand(options), newAdoptCommand(options), newClusterCommand(options), newInspectCommand())
@@ -207,6 +211,7 @@ func serverMain(exe string, args []string) int {
 	if f.NewCluster {
 		return fail(exe, prepareNewCluster(c))
 	}
+	logpipe.Protect()
 	err = serve(f, c)
 	if err != nil && c.Log.OnStderr() {
 		return 1 // It stands there already.

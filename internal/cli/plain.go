@@ -3,15 +3,15 @@ package cli
 import (
 	"fmt"
 	"io"
-	"os"
 	"reflect"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/sys/escape"
+	"github.com/cleatkv/cleat/internal/sys/logpipe"
 )
 
 // Stderr is standard error with control characters escaped. Progress messages and warnings go here.
-var Stderr = Escaping(os.Stderr)
+var Stderr = Escaping(logpipe.Stderr)
 
 // Plain escapes the characters that a terminal would act on instead of showing. Line feeds and tabs stay.
 func Plain(s string) string { return escape.Text(s) }

@@ -2,6 +2,7 @@ package apply
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/signal"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/sys/child"
+	"github.com/cleatkv/cleat/internal/sys/logpipe"
 )
 
 // warnEvery is the interval at which a reload that is still running is logged.
@@ -28,15 +30,18 @@ func (h *Host) env(file string, revision uint64) []string {
 	return env
 }
 
-func (h *Host) runCommand(ctx context.Context, c Command, stdout *os.File, env []string) error {
+func (h *Host) runCommand(ctx context.Context, c Command, stdout *logpipe.Stream, env []string) error {
 	cmd := child.Shell(c.Line)
-	cmd.Stdout, cmd.Stderr, cmd.Env = stdout, os.Stderr, append(cmd.Environ(), env...)
+	cmd.Stdout, cmd.Stderr, cmd.Env = stdout.File(), os.Stderr, append(cmd.Environ(), env...)
 	run := cmd.Run
 	if c.Timeout > 0 {
 		run = func() error { return child.Run(ctx, cmd, c.Timeout) }
 	}
-	if h.ReportOutput {
-		return capture(cmd, stdout, os.Stderr, run)
+	switch {
+	case h.ReportOutput:
+		return capture(cmd, stdout, logpipe.Stderr, run)
+	case stdout.Obstructed() || logpipe.Stderr.Obstructed(): // The command's first line would end or block it.
+		return errors.Unwrap(capture(cmd, stdout, logpipe.Stderr, run))
 	}
 	return run()
 }
@@ -48,19 +53,25 @@ func (h *Host) runCheck(ctx context.Context, candidate string, revision uint64) 
 	}
 	ctx, stop := signal.NotifyContext(ctx, child.StopSignals...) // A signal must not leave the candidate behind.
 	defer stop()
-	return h.runCommand(ctx, h.Check, os.Stderr, h.env(candidate, revision))
+	return h.runCommand(ctx, h.Check, logpipe.Stderr, h.env(candidate, revision))
 }
 
 // runReload has no context, because a service must not be left halfway through a restart.
 func (h *Host) runReload(revision uint64) error {
 	done := make(chan error)
-	go func() { done <- h.runCommand(context.Background(), h.Exec, os.Stdout, h.env(h.File.Path, revision)) }()
+	go func() {
+		done <- h.runCommand(context.Background(), h.Exec, logpipe.Stdout, h.env(h.File.Path, revision))
+	}()
 	for waited := warnEvery; ; waited += warnEvery {
 		select {
 		case err := <-done:
 			return err
 		case <-time.After(warnEvery):
-			h.Notify(fmt.Sprintf("warning: the command is still running after %s, and blocks later runs; limit it with --exec-timeout", waited))
+			h.Notify("warning: " + stillRunning(waited))
 		}
 	}
+}
+
+func stillRunning(after time.Duration) string {
+	return fmt.Sprintf("the command is still running after %s, and blocks later runs; limit it with --exec-timeout", after)
 }

@@ -44,6 +44,11 @@ func TestTailIsShortAndValid(t *testing.T) {
 	}
 }
 
+type plainFile struct{ f *os.File }
+
+func (p plainFile) Write(b []byte) (int, error) { return p.f.Write(b) }
+func (p plainFile) File() *os.File              { return p.f }
+
 func TestCaptureNeitherAwaitsNorCutsOffADaemon(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("SKIPPED: the command needs /bin/sh")
@@ -58,7 +63,7 @@ func TestCaptureNeitherAwaitsNorCutsOffADaemon(t *testing.T) {
 	log, out := pipe()
 	cmd := child.Shell("(read word <&3; echo $word) & echo one; echo two >&2; exit 1")
 	cmd.ExtraFiles = []*os.File{gate}
-	if got := outputOf(capture(cmd, out, out, cmd.Run)); got != "one\ntwo\n" {
+	if got := outputOf(capture(cmd, plainFile{out}, plainFile{out}, cmd.Run)); got != "one\ntwo\n" {
 		t.Errorf("the output is %q", got)
 	}
 	fmt.Fprintln(open, "late")

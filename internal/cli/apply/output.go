@@ -23,13 +23,19 @@ type commandError struct {
 
 func (e commandError) Unwrap() error { return e.error }
 
+// output is where the output of a command goes, such as a logpipe.Stream.
+type output interface {
+	io.Writer
+	File() *os.File
+}
+
 // capture calls run, which must run cmd, and adds the end of the output to its error. The output still reaches stdout and
 // stderr. The pipes of os/exec cannot serve: it either waits for a daemon that has inherited them, or closes them on it.
-func capture(cmd *exec.Cmd, stdout, stderr *os.File, run func() error) error {
+func capture(cmd *exec.Cmd, stdout, stderr output, run func() error) error {
 	var end tail
 	err := end.tap(stderr, func(pipe *os.File) error {
 		cmd.Stdout, cmd.Stderr = pipe, pipe
-		if sameFile(stdout, stderr) { // One pipe keeps the order of the lines.
+		if sameFile(stdout.File(), stderr.File()) { // One pipe keeps the order of the lines.
 			return run()
 		}
 		return end.tap(stdout, func(pipe *os.File) error {

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/logpipe"
 )
 
 // rotatedForm is the ending of a log file that reached its limit: the time it did, in parts an
@@ -56,7 +58,7 @@ func (l *logFile) Write(line []byte) (int, error) {
 	if l.limit > 0 && l.size > 0 && l.size+int64(len(line)) > l.limit {
 		if err := l.rotate(); err != nil {
 			// Better a log over its limit than none.
-			fmt.Fprintf(os.Stderr, "cannot rotate log file %s: %v\n", l.path, err)
+			fmt.Fprintf(logpipe.Stderr, "cannot rotate log file %s: %v\n", l.path, err)
 			l.limit = 0
 		}
 	}

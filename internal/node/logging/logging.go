@@ -19,6 +19,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/sys/escape"
+	"github.com/cleatkv/cleat/internal/sys/logpipe"
 )
 
 // Levels beside slog's own, named as in nats-server's log.
@@ -48,7 +49,7 @@ func levelTag(l slog.Level) (tag, color string) {
 type Logger struct {
 	*slog.Logger
 	level slog.LevelVar
-	queue queue
+	queue logpipe.Queue
 	out   io.WriteCloser // what Reopen and Close act upon; nil for standard error
 }
 
@@ -56,7 +57,7 @@ type Logger struct {
 func New(c config.Log) (*Logger, error) {
 	l := new(Logger)
 	l.SetLevel(c)
-	l.queue.onDropped = func(n int) { l.Warn("Dropped log entries, because the log's output was stalled", "entries", n) }
+	l.queue.OnDropped = func(n int) { l.Warn("Dropped log entries, because the log's output was stalled", "entries", n) }
 	var h slog.Handler
 	switch {
 	case c.Syslog || c.RemoteSyslog != "":
@@ -65,7 +66,7 @@ func New(c config.Log) (*Logger, error) {
 			return nil, err
 		}
 		queued := func(r *slog.Record, text string) error {
-			l.queue.do(len(text), func() { _ = write(r, text) })
+			l.queue.Do(len(text), func() { _ = write(r, text) })
 			return nil
 		}
 		l.out, h = s, &textHandler{write: queued, level: &l.level}
@@ -74,9 +75,10 @@ func New(c config.Log) (*Logger, error) {
 		if err != nil {
 			return nil, err
 		}
-		l.out, h = f, newHandler(queuedWriter{&l.queue, f}, c, &l.level, false)
+		l.out, h = f, newHandler(logpipe.Writer{Queue: &l.queue, To: f}, c, &l.level, false)
 	default:
-		h = newHandler(queuedWriter{&l.queue, os.Stderr}, c, &l.level, term.IsTerminal(int(os.Stderr.Fd())))
+		stderr := logpipe.Writer{Queue: &l.queue, To: logpipe.Duplicate(os.Stderr)}
+		h = newHandler(stderr, c, &l.level, term.IsTerminal(int(os.Stderr.Fd())))
 	}
 	l.Logger = slog.New(h)
 	return l, nil
@@ -104,10 +106,11 @@ func (l *Logger) Reopen() error {
 
 // Close ends the log.
 func (l *Logger) Close() error {
-	l.queue.flush()
 	if l.out == nil {
+		l.queue.FlushWhileRead()
 		return nil
 	}
+	l.queue.Flush()
 	return l.out.Close()
 }
 

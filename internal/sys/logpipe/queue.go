@@ -1,4 +1,4 @@
-package logging
+package logpipe
 
 import (
 	"bytes"
@@ -10,15 +10,17 @@ import (
 const (
 	// patience is how long a caller waits for its entry to be written.
 	patience = 100 * time.Millisecond
+	// readerPatience is how long a process that is ending waits for a reader that takes nothing.
+	readerPatience = 800 * time.Millisecond
 	// backlogBytesMax bounds the entries that wait for a stalled output.
 	backlogBytesMax = 4 << 20
 )
 
-// queue keeps a stalled output from blocking the server. The log often shares a disk with the data, and the goroutines
+// Queue keeps a stalled output from blocking the process. The log often shares a disk with the data, and the goroutines
 // that detect and report its stall write log entries. While the output works, an entry is written before its call
 // returns, so a crash loses none.
-type queue struct {
-	onDropped func(entries int) // called when the output works again
+type Queue struct {
+	OnDropped func(entries int) // called when the output works again
 
 	mu      sync.Mutex
 	writes  []func()
@@ -26,10 +28,12 @@ type queue struct {
 	dropped int
 	stalled bool          // a caller has run out of patience, so none waits until the backlog is written
 	drained chan struct{} // closed when the writing goroutine ends; nil if there is none
+
+	progress time.Time // when that goroutine began its latest write
 }
 
-// do calls write, which writes an entry of the given size, after all earlier ones.
-func (q *queue) do(size int, write func()) {
+// Do calls write, which writes an entry of the given size, after all earlier ones.
+func (q *Queue) Do(size int, write func()) {
 	written := q.add(size, write)
 	if written == nil {
 		return
@@ -44,7 +48,7 @@ func (q *queue) do(size int, write func()) {
 }
 
 // add returns a channel that is closed after the write, or nil if the caller should not wait.
-func (q *queue) add(size int, write func()) <-chan struct{} {
+func (q *Queue) add(size int, write func()) <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.stalled && q.bytes > backlogBytesMax {
@@ -55,7 +59,7 @@ func (q *queue) add(size int, write func()) <-chan struct{} {
 	q.bytes += size
 	q.writes = append(q.writes, write, func() { close(written) })
 	if q.drained == nil {
-		q.drained = make(chan struct{})
+		q.drained, q.progress = make(chan struct{}), time.Now()
 		go q.drain()
 	}
 	if q.stalled {
@@ -64,7 +68,7 @@ func (q *queue) add(size int, write func()) <-chan struct{} {
 	return written
 }
 
-func (q *queue) drain() {
+func (q *Queue) drain() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.writes) > 0 {
@@ -72,10 +76,13 @@ func (q *queue) drain() {
 		q.writes, q.bytes, q.dropped = nil, 0, 0
 		q.mu.Unlock()
 		if dropped > 0 {
-			q.onDropped(dropped)
+			q.OnDropped(dropped)
 		}
 		for _, write := range writes {
 			write()
+			q.mu.Lock()
+			q.progress = time.Now()
+			q.mu.Unlock()
 		}
 		q.mu.Lock()
 	}
@@ -83,8 +90,8 @@ func (q *queue) drain() {
 	q.drained, q.stalled = nil, false
 }
 
-// flush waits until the backlog is written.
-func (q *queue) flush() {
+// Flush waits until the backlog is written.
+func (q *Queue) Flush() {
 	q.mu.Lock()
 	drained := q.drained
 	q.mu.Unlock()
@@ -93,14 +100,30 @@ func (q *queue) flush() {
 	}
 }
 
-// queuedWriter writes through a queue. It discards errors, as slog.Logger does.
-type queuedWriter struct {
-	queue *queue
-	w     io.Writer
+// FlushWhileRead is Flush, but gives up once a single write has taken readerPatience.
+func (q *Queue) FlushWhileRead() {
+	for {
+		q.mu.Lock()
+		drained, left := q.drained, readerPatience-time.Since(q.progress)
+		q.mu.Unlock()
+		if drained == nil || left <= 0 {
+			return
+		}
+		select {
+		case <-drained:
+		case <-time.After(left):
+		}
+	}
 }
 
-func (w queuedWriter) Write(entry []byte) (int, error) {
+// Writer writes through a queue. It discards errors, as slog.Logger does.
+type Writer struct {
+	Queue *Queue
+	To    io.Writer
+}
+
+func (w Writer) Write(entry []byte) (int, error) {
 	entry = bytes.Clone(entry)
-	w.queue.do(len(entry), func() { _, _ = w.w.Write(entry) })
+	w.Queue.Do(len(entry), func() { _, _ = w.To.Write(entry) })
 	return len(entry), nil
 }
