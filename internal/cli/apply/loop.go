@@ -24,6 +24,7 @@ type loop struct {
 	finished chan replacement
 	reloaded chan error
 	timer    <-chan time.Time
+	overdue  <-chan time.Time // of the run in flight
 
 	request *request // the delivery that awaits its answer
 	started bool     // a version has been installed
@@ -88,7 +89,10 @@ func (l *loop) run(ctx context.Context, follow func(deliver func(Delivery) error
 			l.m.checked()
 		case r := <-l.finished:
 			l.finish(ctx, r)
+		case <-l.overdue:
+			l.m.ranLong()
 		case err := <-l.reloaded:
+			l.overdue = nil
 			if ctx.Err() != nil { // The signal may have ended the command before it has ended follow.
 				l.m.stop()
 			}
@@ -136,6 +140,7 @@ func (l *loop) do(ctx context.Context, a action) {
 		l.proceed <- errDeclined
 		<-l.finished
 	case reload:
+		l.overdue = time.After(warnEvery)
 		go func() { l.reloaded <- l.runReload(a.revision) }()
 	case restore:
 		l.restore()

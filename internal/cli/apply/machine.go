@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli/export"
@@ -106,6 +107,7 @@ type machine struct {
 	installed offer
 	service   service
 	ended     *failure // of a run whose result awaits an inspection
+	overdue   bool     // the run in flight has taken warnEvery
 	trial     trial
 	edits     edits
 	habit     habit
@@ -236,7 +238,10 @@ func (m *machine) replaced(files holding) {
 }
 
 // reloaded takes the result of a run. An inspection comes first, because the result may be that of an edit.
-func (m *machine) reloaded(f failure) { m.ended, m.edits.due = &f, true }
+func (m *machine) reloaded(f failure) { m.ended, m.edits.due, m.overdue = &f, true, false }
+
+// ranLong means that the run in flight has taken warnEvery.
+func (m *machine) ranLong() { m.overdue = true }
 
 // conclude acts on the result of a run.
 func (m *machine) conclude(f failure) {
@@ -427,7 +432,8 @@ func (m *machine) nextStart() action {
 	return nil
 }
 
-// outcome returns what to report, or nil while a version awaits its first run. A change thus costs one report.
+// outcome returns what to report, or nil while a version awaits a first run that is not overdue. A change thus costs one
+// report.
 func (m *machine) outcome() *fleet.Outcome {
 	o, t := fleet.Outcome{Version: m.latest.version}, &m.trial
 	switch {
@@ -449,10 +455,15 @@ func (m *machine) outcome() *fleet.Outcome {
 	case m.files == version && m.service.result == failed && !m.reverts:
 		o.State, o.Version = fleet.ReloadFailed, m.installed.version
 		o.Error, o.Output = "the command failed: "+m.service.failure.cause, m.service.failure.output
+	case m.overdue:
+		o.State = fleet.Pending
 	default:
 		return nil
 	}
 	o.Applied, o.OtherFiles, o.Warning = m.applied, m.otherFiles, leftoverWarning(m.leftovers)
+	if m.overdue {
+		o.Warning = strings.TrimSuffix(stillRunning(warnEvery)+"; "+o.Warning, "; ")
+	}
 	return &o
 }
 

@@ -18,7 +18,7 @@ import (
 // State is how far an export has come with a version.
 type State string
 
-// Hosts report the first three states, and Pending before their first outcome. A Rollout adds the rest.
+// Hosts report the first three states, and Pending before their first outcome or during a long run. A Rollout adds the rest.
 const (
 	Applied      State = "applied"
 	CheckFailed  State = "check failed"  // the version was not installed
