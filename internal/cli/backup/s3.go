@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net"
 	"net/http"
 	"path"
 	"strings"
@@ -60,20 +59,6 @@ func (t *s3Target) connect(region string) error {
 		t.client.Store(client)
 	}
 	return err
-}
-
-// stallConn is a connection that times out when no data moves. A limit on a request's total duration would not work,
-// because backup files can have any size.
-type stallConn struct{ net.Conn }
-
-func (c stallConn) Read(b []byte) (int, error) {
-	_ = c.SetDeadline(time.Now().Add(s3Stall)) // If the connection is closed, the next call reports it.
-	return c.Conn.Read(b)
-}
-
-func (c stallConn) Write(b []byte) (int, error) {
-	_ = c.SetDeadline(time.Now().Add(s3Stall))
-	return c.Conn.Write(b)
 }
 
 func (t *s3Target) String() string { return t.name }

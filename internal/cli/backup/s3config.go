@@ -139,12 +139,13 @@ func s3Transport(secure bool, caBundle string) (*http.Transport, error) {
 		return nil, err
 	}
 	transport.MaxIdleConnsPerHost = requestsMax
+	transport.ResponseHeaderTimeout = 0 // It would start while the request is still in the kernel's queue; see stallConn.
 	transport.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{Timeout: s3Stall}).DialContext(ctx, network, addr)
 		if err != nil {
 			return nil, err
 		}
-		return stallConn{conn}, nil
+		return &stallConn{Conn: conn, limit: s3Stall}, nil
 	}
 	if secure && caBundle != "" {
 		pem, err := wholefile.Read(caBundle)

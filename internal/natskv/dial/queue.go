@@ -5,16 +5,16 @@ import (
 	"syscall"
 )
 
-// unacknowledged returns the bytes in the kernel's send queue, or 0 if they cannot be known. It looks through wrappers
+// Unacknowledged returns the bytes in the kernel's send queue, or 0 if they cannot be known. It looks through wrappers
 // that have a NetConn method, as tls.Conn does.
-func unacknowledged(conn net.Conn) (bytes int64) {
+func Unacknowledged(conn net.Conn) (bytes int64) {
 	switch c := conn.(type) {
 	case syscall.Conn:
 		if raw, err := c.SyscallConn(); err == nil {
 			_ = raw.Control(func(fd uintptr) { bytes = sendQueue(fd) }) // It fails only on a closed socket.
 		}
 	case interface{ NetConn() net.Conn }:
-		return unacknowledged(c.NetConn())
+		return Unacknowledged(c.NetConn())
 	}
 	return bytes
 }

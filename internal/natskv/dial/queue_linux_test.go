@@ -21,8 +21,8 @@ func TestSendQueueIsVisible(t *testing.T) {
 	wait.True(t, "the peer's buffer is full", func() bool {
 		near.SetWriteDeadline(time.Now().Add(100 * ms))
 		near.Write(make([]byte, 8<<20))
-		return unacknowledged(wrapped) > 0
+		return Unacknowledged(wrapped) > 0
 	})
 	go io.Copy(io.Discard, far)
-	wait.True(t, "the queue is empty", func() bool { return unacknowledged(wrapped) == 0 })
+	wait.True(t, "the queue is empty", func() bool { return Unacknowledged(wrapped) == 0 })
 }

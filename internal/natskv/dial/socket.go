@@ -87,7 +87,7 @@ func (s *socket) Write(p []byte) (n int, err error) {
 }
 
 // delivered estimates how many bytes the peer has acknowledged. Where the kernel does not tell, its buffer counts too.
-func (s *socket) delivered() int64 { return s.written.Load() - unacknowledged(s.Conn) }
+func (s *socket) delivered() int64 { return s.written.Load() - Unacknowledged(s.Conn) }
 
 // explain gives a hung server the error that nats.go has for it.
 func (s *socket) explain(err error) error {
