@@ -174,16 +174,18 @@ groups:
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatretentionshortened
       - alert: CleatBackupStale
         expr: >-
-          min by (namespace, cleat_cluster, target) (cleat_backup_age_seconds) > 300
+          min by (namespace, cleat_cluster, target, account) (cleat_backup_age_seconds) > 300
+          or (max by (namespace, cleat_cluster, account) (last_over_time(cleat_backup_active{account!=""}[1d]))
+          unless max by (namespace, cleat_cluster, account) (cleat_backup_active))
           or max by (namespace, cleat_cluster) (up{job="cleat-backup"}) == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The last complete backup is more than 5 minutes old, or no backup follower is reachable
+          summary: The last complete backup is more than 5 minutes old, or an account's backup follower is unreachable
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatbackupstale
 
       - alert: CleatBackupOverdue
-        expr: time() - max by (namespace, cleat_cluster, target) (cleat_backup_last_complete_timestamp_seconds) > 26 * 3600
+        expr: time() - max by (namespace, cleat_cluster, target, account) (cleat_backup_last_complete_timestamp_seconds) > 26 * 3600
         for: 5m
         labels: { severity: warning }
         annotations:

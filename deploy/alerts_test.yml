@@ -217,6 +217,21 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="CleatBackupStale"}', value: 1 }
+  - name: the backup of one account lags, and that of another has ended
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'up{job="cleat-backup"}', values: '1x40' }
+      - { series: 'cleat_backup_age_seconds{target="t",account="APP"}', values: '5x40' }
+      - { series: 'cleat_backup_active{target="t",account="APP"}', values: '1x40' }
+      - { series: 'cleat_backup_age_seconds{target="t",account="SHOP"}', values: '0+30x40' }
+      - { series: 'cleat_backup_active{target="t",account="HR"}', values: '1x5 stale' }
+    promql_expr_test:
+      - expr: group by (alertname, account) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatBackupStale",account="SHOP"}', value: 1 }
+          - { labels: '{alertname="CleatBackupStale",account="HR"}', value: 1 }
   - name: a scheduled backup is overdue
     interval: 30s
     input_series:

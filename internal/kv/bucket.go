@@ -68,3 +68,6 @@ func with(m map[string]string, key, value string) map[string]string {
 	m[key] = value
 	return m
 }
+
+// BackupLocks is the bucket in which each continuous backup of an account holds a lock.
+const BackupLocks = "cleat-backup"

@@ -120,6 +120,9 @@ type StreamDetail struct {
 	// MemoryLost is when a memory stream lost its contents. It is reported for an hour, and only with JszQuery.Lost.
 	MemoryLost time.Time `json:"memory_lost,omitzero"`
 
+	// BackupStopped is set for the bucket kv.BackupLocks if no backup holds a lock in it, and only with JszQuery.Lost.
+	BackupStopped bool `json:"backup_stopped,omitempty"`
+
 	Window     *api.WindowInfo       `json:"retention_window,omitempty"`
 	keyCounts  func() *api.KeyCounts // see Stream
 	lockCounts func() api.LockCounts
@@ -332,6 +335,10 @@ func streamDetail(s Stream, q JszQuery) StreamDetail {
 	}
 	if q.Lost {
 		d.MemoryLost = s.Info.History.RecentMemoryLoss(time.Now())
+	}
+	if q.Lost && d.Name == kv.StreamName(kv.BackupLocks) && s.LockCounts().Held == 0 {
+		keys := s.KeyCounts() // A user who may not send lock requests holds its lock as an ordinary key.
+		d.BackupStopped = keys == nil || keys.Live == 0
 	}
 	if q.Config {
 		c := s.Info.Config

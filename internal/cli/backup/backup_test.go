@@ -506,7 +506,7 @@ func TestRunRotatesAndEndsWithACheckpoint(t *testing.T) {
 	must(b.PutString(r.ctx, "a", "1"))
 	stop()
 	r.ok(<-done)
-	if strings.Contains(scrape(), never) {
+	if got := scrape(); strings.Contains(got, "} +Inf") || !strings.Contains(got, `cleat_backup_age_seconds{account="$G",target=`) {
 		t.Error(scrape())
 	}
 	r.expect(time.Time{}, r.dump("B"))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/natskv/lock"
 	"github.com/cleatkv/cleat/internal/sys/loop"
@@ -20,7 +21,7 @@ import (
 
 // LockBucket holds the locks that elect one `cleat backup --follow` process per backup target. A backup of the whole
 // account omits this bucket.
-const LockBucket = "cleat-backup"
+const LockBucket = kv.BackupLocks
 
 const lockTTLMin, lockTTLMax = 4 * time.Second, 10 * time.Second
 
@@ -121,10 +122,11 @@ func (f *Follower) refresh(ctx context.Context) (latest time.Time, err error) {
 		return latest, err
 	}
 	if p, err := f.source().origin(ctx); err == nil && p.owner() != (Owner{}) {
-		f.owner = p.owner()
+		f.owner.Store(new(p.owner()))
 	}
+	owner := f.knownOwner()
 	for _, h := range c.committed() {
-		if !slices.Equal(h.Selection, f.Selection) || h.Problem != "" || f.owner != (Owner{}) && h.Owner != (Owner{}) && h.Owner != f.owner {
+		if !slices.Equal(h.Selection, f.Selection) || h.Problem != "" || owner != (Owner{}) && h.Owner != (Owner{}) && h.Owner != owner {
 			continue
 		}
 		f.noteComplete(h.Complete)

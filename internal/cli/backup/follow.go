@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -34,7 +35,7 @@ type Follower struct {
 	Keep         *time.Duration // prune as Store.Prune does; nil keeps everything
 
 	id       string
-	owner    Owner // as last reported by the server
+	owner    atomic.Pointer[Owner] // as last reported by the server
 	election election
 	active   atomic.Bool
 	complete atomic.Pointer[time.Time] // of the last complete checkpoint; nil if there is none
@@ -42,6 +43,9 @@ type Follower struct {
 }
 
 func (f *Follower) source() source { return source{kvclient.Client{Session: f.Session}} }
+
+// knownOwner returns the zero Owner until the server has reported one.
+func (f *Follower) knownOwner() Owner { return *cmp.Or(f.owner.Load(), new(Owner)) }
 
 // idleMax returns the longest time between two writes to the target while nothing changes.
 func (f *Follower) idleMax() time.Duration { return min(5*f.Interval, time.Minute) }
@@ -132,6 +136,7 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 		return err
 	}
 	defer func() { w.close() }()
+	f.owner.Store(new(w.head.Owner))
 	ctx, cancel := context.WithCancel(ctx)
 	var next *writer
 	copied, audit, keeper := make(chan error, 1), &audit{f: f}, &keeper{f: f}

@@ -261,6 +261,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 					g.windowBytes, g.undoLost = s.Window.Bytes, !s.Window.UndoLost.IsZero()
 				}
 				g.mirror, g.sources, g.applied, g.memoryLost = s.Mirror, s.Sources, applied[k], s.MemoryLost
+				g.backupStopped = s.BackupStopped
 				found[k] = g
 			}
 		}

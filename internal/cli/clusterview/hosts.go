@@ -58,13 +58,13 @@ func (v *View) differingUsers() string {
 	return ""
 }
 
-// WithoutBackup lists the accounts that have streams but have never had a continuous backup, which creates lockBucket.
-// It lists none if no account has one, because the cluster is then backed up in another way, or deliberately not.
+// WithoutBackup lists the accounts that have streams but no continuous backup, which holds a lock in lockBucket.
+// It lists none if no account has ever had one, because the cluster is then backed up in another way, or deliberately not.
 func (v *View) WithoutBackup(lockBucket string) (accounts []string) {
 	covered := make(map[string]bool)
 	for _, g := range v.Groups {
 		if bucket, _ := kv.BucketName(g.Stream); bucket == lockBucket {
-			covered[g.Account] = true
+			covered[g.Account] = !g.backupStopped
 		}
 	}
 	for _, g := range v.Groups {

@@ -47,4 +47,8 @@ func TestAccountsWithoutBackup(t *testing.T) {
 	if got := v.WithoutBackup("locks"); !slices.Equal(got, []string{"A"}) {
 		t.Errorf("got %v", got)
 	}
+	v.Groups = append(v.Groups, &Group{Account: "A", Stream: "KV_locks", backupStopped: true})
+	if got := v.WithoutBackup("locks"); !slices.Equal(got, []string{"A"}) {
+		t.Errorf("with a backup that has stopped: %v", got)
+	}
 }

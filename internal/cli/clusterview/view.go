@@ -99,7 +99,8 @@ type Group struct {
 	windowBytes uint64 // of its retention window
 	undoLost    bool   // see api.WindowInfo
 
-	memoryLost time.Time // see monitor.StreamDetail
+	memoryLost    time.Time // see monitor.StreamDetail
+	backupStopped bool      // likewise
 
 	mirror  *api.StreamSourceInfo
 	sources []*api.StreamSourceInfo
