@@ -68,7 +68,7 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 		if req.Changes != nil {
 			resp, refused = c.changesPage(known, req), nil
 		} else if at, refused = known.resolve(req); refused == nil {
-			resp = c.pastPage(m, a, req, at, known.now)
+			resp = c.pastPage(m, a, req, known.withOriginTime(at), known.now)
 			resp.Transaction = c.transactionAt(known, req, at.Seq)
 		}
 		err = a.Err()

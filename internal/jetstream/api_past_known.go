@@ -81,6 +81,18 @@ func (k *knownPast) resolveBefore(revision uint64) (at changelog.Moment, _ *api.
 	return at, k.check(at, name)
 }
 
+// withOriginTime sets Moment.OriginTime if a moment is from the time as a mirror. Mirrored revisions keep their times.
+func (k *knownPast) withOriginTime(at changelog.Moment) changelog.Moment {
+	if k.stream.Config().Mirror == nil && at.Seq > k.stream.History().LastMirrored() {
+		return at
+	}
+	at.OriginTime = at.Time
+	if at.Time == 0 && at.Seq > 0 {
+		at.OriginTime = k.archive.Revision(at.Seq).Time
+	}
+	return at
+}
+
 // writes returns the loader for api.FindTransaction.
 func (k *knownPast) writes(selects func(subject string) bool) func(uint64) api.Write {
 	return func(seq uint64) api.Write {

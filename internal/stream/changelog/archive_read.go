@@ -1,6 +1,7 @@
 package changelog
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -14,6 +15,10 @@ import (
 type Moment struct {
 	Seq  uint64
 	Time int64 // 0: right after Seq was stored; else Seq is the newest revision at this log time
+
+	// OriginTime is set if Seq is a mirrored revision, and says when the origin was in this state. A mirror that lags expires
+	// keys before it receives earlier changes, so there the order of its own removals says nothing.
+	OriginTime int64
 }
 
 // MomentAt returns the moment of a log time.
@@ -40,6 +45,11 @@ func (rec *Record) goneAt(at Moment) bool {
 	return true
 }
 
+// expiredAfter reports whether a mirror has expired the record at a deadline that its origin had not reached at the moment.
+func (rec *Record) expiredAfter(at Moment) bool {
+	return rec.Is(Expired) && at.OriginTime != 0 && at.OriginTime < min(rec.Removed, cmp.Or(max(rec.Expires, 0), rec.Removed))
+}
+
 // Get returns the newest message that a key had at a moment, which the archive must cover. It may be a marker, or
 // Erased.
 func (a *Archive) Get(subj string, at Moment) (found Record, ok bool) {
@@ -54,14 +64,16 @@ func (a *Archive) Get(subj string, at Moment) (found Record, ok bool) {
 			return seq < at.Seq
 		})
 	}
+	newest := true
 	a.history(subj, at.Seq, func(rec *Record) bool {
 		if rec.Seq < stored {
 			return false
 		}
-		if !rec.goneAt(at) {
+		if !rec.goneAt(at) || newest && rec.expiredAfter(at) {
 			found, ok = *rec, true
 			return false
 		}
+		newest = false
 		if a.leftMarker(rec) { // The key ended at that deadline, although its older revisions went only with the marker.
 			stored = 0
 			return false
