@@ -37,19 +37,34 @@ func (c *call) logCreation() {
 	}
 }
 
+// logConflict names the settings for which a creation gets api.ErrStreamNameExists, whose text clients depend on. A fleet may
+// repeat such a request at every start, so the log has a bound.
+func (c *call) logConflict(existing, requested *api.StreamConfig) {
+	if existing == nil || !c.svc.conflictLogs.Allow() {
+		return
+	}
+	c.svc.log.Info("Refused to create a stream that exists with other settings",
+		c.actionFields("requested_changes", changesText(existing, requested))...)
+}
+
+func changesText(old, updated *api.StreamConfig) string {
+	var changes []string
+	for _, change := range api.ConfigChanges(old, updated) {
+		changes = append(changes, change.String())
+	}
+	return strings.Join(changes, ", ")
+}
+
 // logEdit logs who reconfigured or promoted a bucket.
 func (c *call) logEdit(old, updated *api.StreamConfig) {
 	if old == nil || !kv.IsBucket(old.Name) {
 		return
 	}
-	var changes []string
-	for _, change := range api.ConfigChanges(old, updated) {
-		changes = append(changes, change.String())
-	}
+	changes := changesText(old, updated)
 	if old.Mirror != nil && updated.Mirror == nil {
-		c.svc.log.Info("Promoted a mirror to a bucket", c.actionFields("changes", strings.Join(changes, ", "))...)
-	} else if len(changes) > 0 {
-		c.svc.log.Info("Reconfigured a bucket", c.actionFields("changes", strings.Join(changes, ", "))...)
+		c.svc.log.Info("Promoted a mirror to a bucket", c.actionFields("changes", changes)...)
+	} else if changes != "" {
+		c.svc.log.Info("Reconfigured a bucket", c.actionFields("changes", changes)...)
 	}
 }
 

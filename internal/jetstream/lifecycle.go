@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 
+	"golang.org/x/time/rate"
+
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
@@ -39,6 +41,8 @@ func New(o Options) *Service {
 		accounts: make(map[string]*account),
 		tenants:  tenant.NewRegistry(o.Logger),
 		backups:  newBackups(),
+
+		conflictLogs: rate.NewLimiter(1, 20),
 	}
 	s.advisories = &advisory.Publisher{Broker: o.Broker, Log: s.log}
 	s.delivery = delivery.New(delivery.Options{

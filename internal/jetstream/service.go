@@ -16,6 +16,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
@@ -112,8 +114,10 @@ type Service struct {
 	quotas     *quotas
 	enablement *enablement
 	announce   announcer
-	started    atomic.Bool // Start has set cluster
-	orphans    orphanedHolders
+
+	conflictLogs *rate.Limiter // see logConflict
+	started      atomic.Bool   // Start has set cluster
+	orphans      orphanedHolders
 
 	mu       sync.RWMutex
 	hosted   map[*cluster.Stream]*hosted
