@@ -87,6 +87,22 @@ func TestDevCluster(t *testing.T) {
 	}
 }
 
+func TestDevStartsWithAccounts(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "dev")
+	startDev(t, dir, "--servers", "1").end(t)
+	path := filepath.Join(dir, "n1", "server.conf")
+	config, err := os.ReadFile(path)
+	if err == nil {
+		edited := strings.Replace(string(config), "accounts {", "accounts {\n  APP { jetstream: enabled, users: [{user: app, password: pw}] }", 1)
+		err = os.WriteFile(path, []byte(edited), 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	startDev(t, dir).end(t)
+}
+
 func devBucket(t *testing.T, url string, do func(jetstream.JetStream) error) error {
 	t.Helper()
 	nc, err := nats.Connect(url)

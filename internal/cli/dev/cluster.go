@@ -112,7 +112,7 @@ func (c *cluster) start(ctx context.Context) error {
 	}
 	deadline := time.Now().Add(readyTimeout)
 	for _, s := range c.servers {
-		for !s.ready() {
+		for !s.ready(ctx) {
 			select {
 			case <-ctx.Done():
 				return cli.ErrInterrupted

@@ -1,6 +1,7 @@
 package dev
 
 import (
+	"context"
 	"errors"
 	"net"
 	"os"
@@ -10,6 +11,9 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // server is one server of a cluster. Its configuration file is its only permanent record, and the user may edit it.
@@ -59,15 +63,25 @@ func (s *server) signal(sig os.Signal) error {
 	return errors.Join(p.Signal(sig), p.Release())
 }
 
-// ready reports whether the server answers requests about streams.
-func (s *server) ready() bool {
+// ready reports whether the server answers requests about streams. If the user has added accounts, a client without a
+// login cannot ask, so the health check decides. Without a monitoring port, the refusal must do as a sign of life.
+func (s *server) ready(ctx context.Context) bool {
+	healthy := func() bool {
+		return s.http <= 0 || expectation{URL: s.monitor() + "/healthz?js-meta-only=true", Healthy: true}.met(ctx)
+	}
 	nc, err := nats.Connect(s.url(), nats.Timeout(time.Second), nats.NoReconnect(), nats.IgnoreDiscoveredServers())
 	if err != nil {
-		return false
+		return errors.Is(err, nats.ErrAuthorization) && healthy()
 	}
 	defer nc.Close()
 	m, err := nc.Request("$JS.API.INFO", nil, time.Second)
-	return err == nil && !strings.Contains(string(m.Data), `"error"`)
+	if err == nil && !strings.Contains(string(m.Data), `"error"`) {
+		return true
+	}
+	// Its account may lack JetStream, or its user the permission.
+	excluded := errors.Is(nc.LastError(), nats.ErrPermissionViolation) ||
+		err == nil && natskv.HasCode(natskv.DecodeReply(m.Data, nil), jetstream.JSErrCodeJetStreamNotEnabledForAccount)
+	return excluded && healthy()
 }
 
 func (s *server) logTail() string {
