@@ -10,8 +10,16 @@ import (
 
 // ReadIndex prepares a linearizable read. It calls done(nil) once the local state machine contains every write that was
 // acknowledged before the call, and no message that had expired by then. Without a local replica it calls
-// done(ErrNoReplica).
-func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
+// done(ErrNoReplica), and if too many reads are waiting, done(ErrUnavailable). The other methods leave it to their callers
+// to count a client's request in Stream.Reads, with its size.
+func (s *Stream) ReadIndex(done func(error)) {
+	tracked := s.Reads.Track(0, done)
+	if tracked == nil {
+		done(ErrUnavailable)
+		return
+	}
+	s.ReadNewest("", tracked)
+}
 
 // ReadNewest is like ReadIndex, but prepares only a read of the newest message that matches filter. A replica that holds a
 // read lease can then answer without waiting for writes to other keys. An empty filter matches the whole stream.

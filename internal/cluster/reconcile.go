@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/loop"
+	"github.com/cleatkv/cleat/internal/tenant"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -111,7 +112,7 @@ func (rc *reconciler) reconcile(k meta.Key) error {
 
 // addStream makes a stream known on this server, with its local replica if it is to have one.
 func (rc *reconciler) addStream(a *meta.Stream) error {
-	s := &Stream{key: meta.Key{Account: a.Account, Name: a.Config.Name}}
+	s := &Stream{key: meta.Key{Account: a.Account, Name: a.Config.Name}, Reads: tenant.Backlog{Pool: rc.c.readPool}}
 	s.tenant, s.unpin = rc.c.accounts.acquire(a.Account)
 	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.ShardOf(&s.tenant.shards, wal.GroupID(a.Group), env{rc.c}), s)
 	s.route.SetBudget(&s.tenant.streams)

@@ -20,6 +20,7 @@ type registry struct {
 	host      *host.Host
 	metaGroup *group // set before host.Meta returns a state machine
 	*accounts
+	readPool *tenant.ReadPool
 
 	// issuedAtStart is the last id that the meta group had issued when ReadMeta first succeeded, or 0 before that. It is
 	// set before any reader continues, so a stream that is created once the server is ready has later ids.
@@ -31,7 +32,7 @@ type registry struct {
 }
 
 func newRegistry(h *host.Host, tenants *tenant.Registry) *registry {
-	reg := &registry{host: h, streams: make(map[meta.Key]*Stream), byGroup: make(map[wal.GroupID]*group)}
+	reg := &registry{host: h, readPool: &tenants.Reads, streams: make(map[meta.Key]*Stream), byGroup: make(map[wal.GroupID]*group)}
 	reg.accounts = newAccounts(tenants, &h.Shards, reg.ProposeMeta)
 	return reg
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // Stream is one stream as seen from this server: what the meta group says of it, and the replica
@@ -27,6 +28,9 @@ type Stream struct {
 	// Of the local replica; nil without one. They are set once, by the reconciler, before the
 	// replica is shown to others.
 	local atomic.Pointer[local]
+
+	// Reads bounds the clients' requests that wait for a read index.
+	Reads tenant.Backlog
 
 	admission admission
 	gate      removalGate

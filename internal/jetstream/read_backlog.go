@@ -11,7 +11,7 @@ import (
 // key that is in stream.Stream.ExpiryBacklog.
 func (c *call) readSkipping(cs *cluster.Stream, skips bool, fn func(*stream.Stream)) {
 	if skips {
-		cs.ReadSkipping("", c.thenRead(cs, fn))
+		c.await(&cs.Reads, func(done func(error)) { cs.ReadSkipping("", done) }, c.thenRead(cs, fn))
 	} else {
 		c.read(cs, fn)
 	}

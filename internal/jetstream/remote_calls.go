@@ -176,7 +176,7 @@ func (c *call) whenKnown(fn func()) {
 		fn()
 		return
 	}
-	c.svc.cluster.FindStream(account, name, func(cs *cluster.Stream, err error) {
+	c.findStream(account, name, func(cs *cluster.Stream, err error) {
 		defer c.contain()
 		switch {
 		case err != nil:
@@ -192,7 +192,7 @@ func (c *call) whenKnown(fn func()) {
 // read runs fn on a worker once the local machine of the stream shows every write that was
 // acknowledged before.
 func (c *call) read(cs *cluster.Stream, fn func(*stream.Stream)) {
-	cs.ReadIndex(c.thenRead(cs, fn))
+	c.await(&cs.Reads, func(done func(error)) { cs.ReadNewest("", done) }, c.thenRead(cs, fn))
 }
 
 // thenRead returns the callback of a read index, which runs fn on a worker.

@@ -50,6 +50,8 @@ type Account struct {
 	Requests Queue // API requests
 	Scans    Queue // reads by wildcard or in batches, whose cost grows with the stream
 
+	MetaReads Backlog // API requests that wait for a read index of the meta group
+
 	AtomicBatches Share // open atomic batches
 	FastBatches   Share // open fast batches
 	BatchBytes    Share // bytes buffered in atomic and fast batches
@@ -70,6 +72,8 @@ type Account struct {
 
 // Registry holds the accounts of one server.
 type Registry struct {
+	Reads ReadPool
+
 	log   *slog.Logger
 	done  chan struct{}
 	group sync.WaitGroup // the workers of all queues
@@ -84,7 +88,7 @@ type Registry struct {
 
 // NewRegistry returns a registry without accounts. It logs the panics of jobs.
 func NewRegistry(log *slog.Logger) *Registry {
-	return &Registry{
+	r := &Registry{
 		log: log, done: make(chan struct{}), accounts: make(map[string]*Account),
 		atomicBatches:    pool{limit: AtomicBatchesMax, minimum: 10},
 		fastBatches:      pool{limit: FastBatchesMax, minimum: 10},
@@ -95,6 +99,8 @@ func NewRegistry(log *slog.Logger) *Registry {
 		restoreConsumers: pool{limit: RestoreConsumersMax, minimum: 4 << 20},
 		restorePieces:    pool{limit: RestorePiecesMax, minimum: 4 << 20},
 	}
+	r.Reads.SetLimit(ReadBytes)
+	return r
 }
 
 // Get returns an account, which it creates on first use.
@@ -140,6 +146,7 @@ func (r *Registry) getLocked(name string) *Account {
 		a.BatchBytes.pool, a.PullBytes.pool = &r.batchBytes, &r.pullBytes
 		a.Backups.pool, a.RestoreMessages.pool = &r.backups, &r.restoreMessages
 		a.RestoreConsumers.pool, a.RestorePieces.pool = &r.restoreConsumers, &r.restorePieces
+		a.MetaReads.Pool = &r.Reads
 		r.accounts[name] = a
 	}
 	return a

@@ -20,7 +20,9 @@ const burstMax = 128
 type burst struct {
 	d     *Handler
 	gets  []*get
-	bytes int // that the requests hold
+	bytes int   // that the requests hold
+	cost  int64 // of the gets, in the stream's backlog
+	err   error // of the read index
 	keys  [storage.PrefetchMax][]byte
 
 	onIndex  func(error)
@@ -49,16 +51,19 @@ func (d *Handler) joinBurst(g *get, out *broker.Batch) {
 	}
 	g.out = nil // The output batch belongs to the goroutine that received the request.
 	b.gets, b.bytes = append(b.gets, g), b.bytes+len(g.asked.Header)+len(g.asked.Data)
+	b.cost += cost(&g.asked)
 }
 
 // Start implements broker.Deferred.
 func (b *burst) Start() {
 	defer panics.Contain(b.d.opts.Log, "direct get")
+	b.d.stream.Reads.Hold(b.cost)
 	b.d.stream.ReadKey(">", b.onIndex)
 }
 
 func (b *burst) indexed(err error) {
 	source := b.d.stream.Machine()
+	b.err = err
 	for _, g := range b.gets {
 		g.source, g.err, g.inBurst = source, err, len(b.gets) > 1
 	}
@@ -94,8 +99,9 @@ func (b *burst) prefetch(gets []*get) {
 }
 
 func (b *burst) release() {
+	b.d.stream.Reads.Release(b.cost, b.err == nil)
 	clear(b.gets)
 	clear(b.keys[:min(len(b.gets), len(b.keys))])
-	b.d, b.gets, b.bytes = nil, b.gets[:0], 0
+	b.d, b.gets, b.bytes, b.cost, b.err = nil, b.gets[:0], 0, 0, nil
 	bursts.Put(b)
 }

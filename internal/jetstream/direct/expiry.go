@@ -77,6 +77,7 @@ func (g *get) single(s *stream.Stream, msg *storage.Message, ok bool, err error)
 		if g.remaining {
 			if id := LeaseOf(g.d.stream, msg); id != "" && !g.leaseAsked {
 				g.leaseAsked = true
+				g.hold()
 				g.d.opts.LeaseTime(id, g.leaseAnswered)
 				return false
 			}

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // query is a parsed direct get.
@@ -56,7 +57,8 @@ type get struct {
 	leaseAsked bool      // the get is repeated after the leader was asked about the key's lease
 	lease      LeaseTime // the answer
 
-	inBurst bool // it shares its read index and its job with other gets
+	inBurst bool  // it shares its read index and its job with other gets
+	held    int64 // its part of the stream's backlog; a burst holds that for its gets
 
 	// met decides which of two goroutines completes the get. The goroutine that received the request sets it before
 	// returning, and the ReadIndex callback sets it when it runs. The one that finds it already set completes the get.
@@ -77,7 +79,28 @@ func newGet() *get {
 	return g
 }
 
+// cost returns what a get counts for in the stream's backlog.
+func cost(m *broker.Msg) int64 {
+	return tenant.ReadCost(len(m.Subject) + len(m.Reply) + len(m.Header) + len(m.Data))
+}
+
+// hold counts the get as waiting. It must precede the call that hands the get to another goroutine.
+func (g *get) hold() {
+	if g.held == 0 {
+		g.held = cost(&g.asked)
+		g.d.stream.Reads.Hold(g.held)
+	}
+}
+
+func (g *get) unhold() {
+	if g.held != 0 {
+		g.d.stream.Reads.Release(g.held, g.err == nil)
+		g.held = 0
+	}
+}
+
 func (g *get) release() {
+	g.unhold()
 	*g = get{onIndex: g.onIndex, onWorker: g.onWorker}
 	gets.Put(g)
 }
@@ -99,21 +122,17 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 	case bounce != nil && d.stream.Leader() == 0: // Another replica may know a leader.
 		g.refuse()
 		return
+	case !d.stream.Reads.Admit(m.Out, cost(m)):
+		g.refuse()
+		return
 	case q.request == nil && bounce == nil && !q.scans() && d.mayJoinBurst(m):
 		d.joinBurst(g, m.Out)
 		return
-	case q.request == nil:
-		d.stream.ReadKey(q.last, g.onIndex)
-		if !g.met.Swap(true) {
-			return
-		}
-	case SkipsExpired(d.stream.Machine(), q.request), len(q.request.MultiLast) > 0 && d.stream.Machine().Skippable(false):
-		d.stream.ReadSkipping(q.request.LastFor, g.onIndex)
-		if !g.met.Swap(true) {
-			return
-		}
 	default:
-		d.stream.ReadNewest(q.request.LastFor, g.onIndex)
+		g.requestIndex()
+		if !g.met.Load() { // Otherwise the index is already known.
+			g.hold()
+		}
 		if !g.met.Swap(true) {
 			return
 		}
@@ -122,6 +141,17 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 		g.enqueue()
 	} else {
 		g.finish(m.Out)
+	}
+}
+
+func (g *get) requestIndex() {
+	switch s, r := g.d.stream, g.request; {
+	case r == nil:
+		s.ReadKey(g.last, g.onIndex)
+	case SkipsExpired(s.Machine(), r), len(r.MultiLast) > 0 && s.Machine().Skippable(false):
+		s.ReadSkipping(r.LastFor, g.onIndex)
+	default:
+		s.ReadNewest(r.LastFor, g.onIndex)
 	}
 }
 
@@ -137,6 +167,7 @@ func (g *get) enqueue() {
 	queue := &g.d.opts.Tenant.Gets
 	if g.scans() {
 		queue = &g.d.opts.Tenant.Scans
+		g.unhold() // Slow scans must not pause the clients that get single keys.
 	}
 	if !queue.Do(len(g.asked.Header)+len(g.asked.Data), g.onWorker) {
 		g.refuse()
@@ -148,9 +179,15 @@ func (g *get) refuse() {
 	g.release()
 }
 
+// abandon answers after a panic. The get is not returned to the pool.
+func (g *get) abandon() {
+	g.unhold()
+	g.unavailable()
+}
+
 // finish reads and answers.
 func (g *get) finish(out *broker.Batch) {
-	defer panics.ContainAnd(g.d.opts.Log, "direct get", g.unavailable) // After a panic, g is not returned to the pool.
+	defer panics.ContainAnd(g.d.opts.Log, "direct get", g.abandon)
 	g.out = out
 	switch s := g.d.stream.Machine(); {
 	case s == nil, !g.stale && s != g.source, g.err != nil && (g.d.stream.Leaving() || !g.d.stream.Readable()):
@@ -209,6 +246,7 @@ func (g *get) newest(s *stream.Stream) (msg storage.Message, ok bool, err error)
 // retryAfterExpiry repeats the get once the leader has decided whether its key has expired.
 func (g *get) retryAfterExpiry() {
 	g.retry = true
+	g.hold()
 	g.met.Store(true) // The callback owns the get.
 	if g.skips {
 		g.d.stream.MarkExpired(g.onIndex)
