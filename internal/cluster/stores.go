@@ -37,7 +37,9 @@ type stores struct {
 // openStores opens every kind of store below dir. report receives warnings for the operator, and paging says
 // whether retained revisions may be kept on disk.
 func openStores(fsys vfs.FS, dir string, report func(string), paging func() bool) (map[storeKind]storage.Store, error) {
-	all := map[storeKind]storage.Store{storeMemory: memory.NewStore()}
+	inMemory := memory.NewStore()
+	inMemory.Pressure = memoryPressure
+	all := map[storeKind]storage.Store{storeMemory: inMemory}
 	for kind, sub := range map[storeKind]string{storeMeta: host.MetaDir, storeFile: host.StreamsDir} { // order: independent opens
 		s, err := filelog.OpenStore(fsys, filepath.Join(dir, sub), filelog.WithReport(report), filelog.WithPaging(paging))
 		if err != nil {

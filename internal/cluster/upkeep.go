@@ -131,7 +131,7 @@ func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (rese
 		r.Reserve(reserved) // Reserve before charging, because a recount may overwrite the charge at any moment.
 		fits = !g.followersAreFull(r) && u.room.Admit(s.Config().Storage, reserved)
 		if fits && s.Config().Storage == api.MemoryStorage {
-			fits = u.room.AdmitHeap(reserved) || m.OnlyRenews(p)
+			fits = !s.overfull() && (u.room.AdmitHeap(reserved) || m.OnlyRenews(p))
 		}
 	} else {
 		fits = !u.room.Bars(s.Config().Storage) || g.othersHaveSpace(r)

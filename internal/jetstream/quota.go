@@ -204,6 +204,9 @@ func (q *quotas) run() {
 			}
 			q.countAll(round%limitsEvery == 0, round%countAllEvery == 0)
 			q.svc.delivery.WakeThrottled()
+			if quota.ReadHeap().Crowded() {
+				q.svc.delivery.ExpireOvertakenViews()
+			}
 			round++
 		case <-q.early:
 			q.countAll(false, false)

@@ -16,6 +16,13 @@ const (
 	recountPercent   = 5  // writes that trigger an early measurement
 )
 
+// As the live heap passes these percentages of the limit, memory streams give up their garbage by ever stronger means.
+const (
+	tightPercent     = 70 // they are compacted early
+	crowdedPercent   = 90 // the frozen views of watchers expire
+	exhaustedPercent = 95 // writes that add garbage are refused
+)
+
 // Heap is a measurement of the process's memory.
 type Heap struct {
 	Limit int64  // the Go runtime's memory limit, or 0 if there is none
@@ -35,6 +42,29 @@ func ReadHeap() Heap {
 }
 
 func (h Heap) percent(n int64) int64 { return h.Limit / 100 * n }
+
+func (h Heap) above(percent int64) bool { return h.Limit != 0 && h.Live > h.percent(percent) }
+
+// Tight reports whether memory streams should be compacted early.
+func (h Heap) Tight() bool { return h.above(tightPercent) }
+
+// Crowded reports whether watchers must give up the overwritten values of memory streams.
+func (h Heap) Crowded() bool { return h.above(crowdedPercent) }
+
+// Exhausted reports whether memory streams must free their garbage before they take more writes.
+func (h Heap) Exhausted() bool { return h.above(exhaustedPercent) }
+
+// Room returns the bytes by which the live heap may grow. held is the size of the memory streams, which may have grown
+// since the last collection.
+func (h Heap) Room(held int64) int64 {
+	if h.Limit == 0 {
+		return unlimited
+	}
+	return h.percent(heapPercentMax) - max(h.Live, held)
+}
+
+// HeldMemory measures the bytes that are stored in memory streams.
+func (l *Ledger) HeldMemory() int64 { return l.opts.Stores.Held().Memory }
 
 // StreamBytesMax returns the most that memory streams may store, or 0 if there is no limit.
 func (h Heap) StreamBytesMax() int64 { return h.percent(streamPercentMax) }

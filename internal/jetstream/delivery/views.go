@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"container/list"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -123,7 +124,8 @@ func (b *viewBudget) recharge(v *heldView) {
 	b.bytes += v.charge
 }
 
-// chargeView counts the view of a consumer that was just created, if it still has one and its account has a quota.
+// chargeView counts the view of a consumer that was just created, if it still has one. Without a quota, it counts only the
+// views of memory streams, for ExpireOvertakenViews.
 func (c *Consumer) chargeView(v *heldView) {
 	t := &c.set.tracking
 	if t.allowance == nil {
@@ -131,7 +133,10 @@ func (c *Consumer) chargeView(v *heldView) {
 	}
 	limit := t.allowance.ViewBytes(t.storage)
 	if limit < 0 {
-		return
+		if t.storage != api.MemoryStorage {
+			return
+		}
+		limit = math.MaxInt64
 	}
 	var expired []*heldView
 	now := c.set.sched.clock.now()

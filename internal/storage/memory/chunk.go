@@ -23,6 +23,7 @@ func (v *view) chunkBytes() int {
 // chunk is a stretch of the log. Bytes below what published indexes point to never change.
 type chunk struct {
 	number uint32
+	filled uint32 // bytes used, live or not, once it takes no more records; guarded by Engine.change
 	buf    []byte
 }
 

@@ -6,10 +6,14 @@ import (
 )
 
 // frozen is a view: it never changes, and goes when nobody has it any more.
-type frozen struct{ *view }
+type frozen struct {
+	*view
+	gauge *gauge
+	pin   *pin
+}
 
 // Freeze implements storage.Engine.
-func (e *Engine) Freeze() storage.Frozen { return frozen{e.View()} }
+func (e *Engine) Freeze() storage.Frozen { return frozen{e.View(), &e.gauge, e.gauge.pin()} }
 
 // Scan implements storage.Frozen.
 func (f frozen) Scan(filters []string, from uint64, _ int, fn func(m *storage.Message) bool) error {
@@ -40,4 +44,4 @@ func (f frozen) Last() (uint64, int64) {
 }
 
 // Release implements storage.Frozen.
-func (f frozen) Release() {}
+func (f frozen) Release() { f.gauge.unpin(f.pin) }

@@ -15,6 +15,8 @@
 package memory
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -27,6 +29,9 @@ import (
 
 // Store opens memory engines.
 type Store struct {
+	// Pressure measures the process. It may be nil, and must be set before the first engine is opened.
+	Pressure func() Pressure
+
 	mu struct {
 		sync.Mutex
 		engines map[string]*Engine // those open
@@ -50,7 +55,7 @@ func (s *Store) Open(name string, _ storage.Options) (storage.Engine, error) {
 		return nil, fmt.Errorf("storage: memory engine %s is already open", name)
 	}
 	e := New()
-	e.onClose = func() { s.forget(name) }
+	e.onClose, e.gauge.measure = func() { s.forget(name) }, s.Pressure
 	s.mu.engines[name] = e
 	return e, nil
 }
@@ -92,6 +97,7 @@ type Engine struct {
 
 	durable atomic.Pointer[storage.Applied]
 	dirty   atomic.Int64
+	gauge   gauge
 	onClose func()
 
 	// change is held from Begin to Commit or Discard, and by Compact and InstallSnapshot while
@@ -107,6 +113,8 @@ type head struct {
 	fill     uint32 // bytes used in open, live or not
 	number   uint32 // of the last chunk that was made
 	capacity int64  // bytes of all chunks of the view
+	filled   int64  // bytes of their records, live or not
+	live     int64  // bytes of their live records, as of the last settle
 	searched uint32 // the number of the chunk after which the search for a sparse one continues
 }
 
@@ -119,6 +127,7 @@ var (
 type view struct {
 	*index.Index
 	chunks []*chunk // by ascending number
+	err    error    // set in the view that Free leaves
 }
 
 // New returns an empty engine.
@@ -133,10 +142,13 @@ func New() *Engine {
 func (v *view) Load(seq uint64) (storage.Message, error) {
 	en, ok := v.Get(seq)
 	if !ok {
-		return storage.Message{}, storage.ErrNotFound
+		return storage.Message{}, cmp.Or(v.err, storage.ErrNotFound)
 	}
 	return v.message(&en), nil
 }
+
+// Err implements storage.Reader.
+func (v *view) Err() error { return v.err }
 
 func (v *view) message(en *index.Entry) storage.Message {
 	m := storage.Message{Seq: en.Seq, Time: en.Time, Expires: en.Expires, Subject: en.Subject}
@@ -178,12 +190,23 @@ func (e *Engine) Close() error {
 	return nil
 }
 
+var errFreed = errors.New("storage: the memory replica was discarded")
+
+// Free gives up a closed engine's contents, even if caches still refer to the engine. Later reads fail.
+func (e *Engine) Free() {
+	e.change.Lock()
+	defer e.change.Unlock()
+	e.live, e.head = nil, head{}
+	e.Abandon(&view{Index: index.New(), err: errFreed})
+}
+
 // WriteSnapshot implements storage.Engine.
 func (e *Engine) WriteSnapshot(w io.Writer) (storage.Applied, error) {
 	if err := e.Err(); err != nil {
 		return storage.Applied{}, err
 	}
 	v := e.View()
+	defer e.gauge.unpin(e.gauge.pin())
 	storage.ReportPinned(w, func() int64 { return v.bytesNotIn(e.View()) })
 	load := func(en *index.Entry) (storage.Message, error) { return v.message(en), nil }
 	return v.Applied(), v.WriteSnapshot(w, load, v)
@@ -236,6 +259,7 @@ func (s staged) Install(swap func(publish func())) error {
 		e.change.Lock()
 		defer e.change.Unlock()
 		e.live, e.head = fresh.live, fresh.head
+		e.gauge.publish(&e.head)
 		e.dirty.Store(0)
 		e.durable.Store(new(fresh.Applied()))
 		e.Publish(fresh.View())

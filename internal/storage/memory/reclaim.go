@@ -4,7 +4,8 @@ import "github.com/cleatkv/cleat/internal/storage/index"
 
 // One live record keeps its whole chunk in memory, so the records of a sparse chunk are moved to the end of the log.
 // Compact does that in the background. Writes can outrun it, so a commit that adds chunks does it too while the chunks
-// take more than capacityPerStored times the stored bytes plus capacitySlack.
+// take more than capacityPerStored times the stored bytes plus capacitySlack. Near the memory limit, both do it
+// sooner; see pressure.go.
 const (
 	capacityPerStored = 4 // under uniform overwrites, 2% of a chunk's records outlive that
 	capacitySlack     = 4 * chunkBytesSmall
@@ -22,6 +23,7 @@ func (t *tx) settle() {
 	live, emptied := t.e.live, false
 	for _, u := range t.uses {
 		live[u.chunk] += u.n
+		t.head.live += u.n
 	}
 	if c := t.head.open; c != nil && len(c.buf) > chunkBytesSmall && live[c.number] == 0 {
 		t.closeChunk()
@@ -39,6 +41,7 @@ func (t *tx) settle() {
 		if unused(c.number) {
 			delete(live, c.number)
 			t.head.capacity -= int64(len(c.buf))
+			t.head.filled -= int64(c.filled)
 		} else {
 			kept = append(kept, c)
 		}
@@ -49,8 +52,12 @@ func (t *tx) settle() {
 // offsetGrowth empties sparse chunks while the engine holds too much, in proportion to what the change has added.
 func (t *tx) offsetGrowth() {
 	budget := emptiedPerGrown * t.grown
-	for budget > 0 && t.head.capacity > capacityPerStored*int64(t.State().Bytes)+capacitySlack {
-		c := t.e.nextSparse(&t.view, &t.head)
+	tight := budget > 0 && t.e.gauge.tight()
+	if tight {
+		budget = emptiedPerGrownTight * t.grown
+	}
+	for budget > 0 && (tight && t.head.wasteful() || t.head.capacity > capacityPerStored*int64(t.State().Bytes)+capacitySlack) {
+		c := t.e.nextSparse(&t.view, &t.head, tight)
 		if c == nil {
 			return
 		}
@@ -59,14 +66,20 @@ func (t *tx) offsetGrowth() {
 	}
 }
 
-// nextSparse returns a chunk that is less than half live, or nil. It takes the chunks in turn, so that repeated calls do
-// not examine the same full ones. The open chunk qualifies only if the engine has shrunk far below its size. e.change is
-// held.
-func (e *Engine) nextSparse(v *view, h *head) *chunk {
-	from := v.position(h.searched + 1)
+// wasteful reports whether the chunks hold more garbage than is allowed under pressure.
+func (h *head) wasteful() bool { return h.filled-h.live > h.live/tightShare+capacitySlack }
+
+// nextSparse returns a chunk that is less than half live, or nil. Under pressure, a smaller dead part suffices. It takes the
+// chunks in turn, so that repeated calls do not examine the same full ones. The open chunk qualifies only if the engine
+// has shrunk far below its size. e.change is held.
+func (e *Engine) nextSparse(v *view, h *head, tight bool) *chunk {
+	from, early := v.position(h.searched+1), tight && h.wasteful()
 	for i := range v.chunks {
 		c := v.chunks[(from+i)%len(v.chunks)]
 		if int(e.live[c.number]) < len(c.buf)/2 && (c != h.open || len(c.buf) > 2*v.chunkBytes()) {
+			return c
+		}
+		if early && c != h.open && int64(c.filled)-e.live[c.number] >= int64(c.filled)/tightShare+1 {
 			return c
 		}
 	}
@@ -119,7 +132,9 @@ func (e *Engine) Compact() (more bool, err error) {
 func (e *Engine) compactOne() int {
 	e.change.Lock()
 	defer e.change.Unlock()
-	c := e.nextSparse(e.Borrow(), &e.head) // Taking the view would make a busy stream copy every node that it changes next.
+	tight := e.gauge.tight()
+	// Taking the view would make a busy stream copy every node that it changes next.
+	c := e.nextSparse(e.Borrow(), &e.head, tight)
 	e.Return()
 	if c == nil {
 		return 0

@@ -125,6 +125,7 @@ func (t *tx) room(n int) index.Loc {
 		h.open, h.fill = &chunk{number: h.number, buf: make([]byte, size)}, 0
 		h.capacity += int64(size)
 		t.grown += int64(size)
+		t.e.gauge.allocated.Add(int64(size))
 		t.chunks = append(slices.Clip(t.chunks), h.open) // Published views share the old slice.
 	}
 	return index.Loc{Block: h.number, Offset: h.fill, Len: uint32(n)}
@@ -133,13 +134,14 @@ func (t *tx) room(n int) index.Loc {
 // closeChunk makes the next record start a new chunk.
 func (t *tx) closeChunk() {
 	if c := t.head.open; c != nil {
-		t.head.open = nil
+		t.head.open, c.filled = nil, t.head.fill
 		t.uses = append(t.uses, use{c.number, 0}) // It is dropped if it is empty.
 	}
 }
 
 func (t *tx) take(loc index.Loc) {
 	t.head.fill += loc.Len
+	t.head.filled += int64(loc.Len)
 	t.uses = append(t.uses, use{loc.Block, int64(loc.Len)})
 }
 
@@ -186,6 +188,7 @@ func (t *tx) Commit(at storage.Applied) error {
 
 func (t *tx) publish() {
 	t.e.head = t.head
+	t.e.gauge.publish(&t.head)
 	t.Freeze()
 	v := t.view
 	t.e.Release(&v)
