@@ -33,14 +33,7 @@ func (rp *repairer) advanceLogOnly(s *Stream, j *repairJob) {
 	if rp.replayFromGenesis(s, j) {
 		return
 	}
-	r := s.rep.Load()
-	var err error
-	if r == nil {
-		err = s.start(replica.Config{ID: j.id, LogOnly: true})
-		r = s.rep.Load()
-	} else {
-		err = r.Status().Stopped
-	}
+	r, err := s.runLogOnly(j.id)
 	switch {
 	case err != nil && isLoss(err):
 		rp.markLost(s, j.id, fmt.Errorf("%w: the replica's log is unusable (%v), and so is its stored state (%v)", replica.ErrLost, err, s.health.get().Cause))
@@ -58,6 +51,15 @@ func (rp *repairer) advanceLogOnly(s *Stream, j *repairJob) {
 			rp.markLost(s, j.id, errStateGone)
 		}
 	}
+}
+
+// runLogOnly starts the log-only member, unless it has been started.
+func (s *Stream) runLogOnly(id uint64) (*replica.Replica, error) {
+	if r := s.rep.Load(); r != nil {
+		return r, r.Status().Stopped
+	}
+	err := s.start(replica.Config{ID: id, LogOnly: true, NoAppends: isDisplaced(s.health.get())})
+	return s.rep.Load(), err
 }
 
 var errStateGone = fmt.Errorf("%w: the stream is stored in memory, and no other replica has its state", replica.ErrLost)
@@ -94,6 +96,10 @@ func (rp *repairer) replayFromGenesis(s *Stream, j *repairJob) bool {
 // requestSnapshot tells all members that this replica has its Raft log but has lost its state, and requests a snapshot
 // from one of them.
 func (rp *repairer) requestSnapshot(s *Stream, j *repairJob, r *replica.Replica) {
+	if x := j.rebuilding; x != nil && isDisplaced(s.health.get()) && rp.peers.Responsive(x.from) {
+		// Leave a retry to the leader's Raft at first, because it keeps the entries that follow its snapshot.
+		j.from, j.sourceSeen = 0, time.Now()
+	}
 	if time.Since(j.sourceSeen) > sourceTimeout {
 		j.from = 0
 		if may := rp.snapshotSources(s); len(may) > 0 {
@@ -150,12 +156,15 @@ func (rp *repairer) sendSnapshot(g *group, r *replica.Replica, to, member uint64
 type rebuildRequest struct {
 	s        *Stream
 	member   uint64
+	from     uint64           // the sending server
+	replaces *storage.Applied // if set, the replica must first discard its state for a snapshot at this position
 	granted  chan error
 	finished chan *rebuildRequest
 	received atomic.Bool // the snapshot has arrived and is verified, so no other needs to be requested
 
 	// Set by beginRebuild.
 	j     *repairJob
+	r     *replica.Replica // the log-only member
 	l     *local
 	store storage.Store
 
@@ -163,8 +172,8 @@ type rebuildRequest struct {
 }
 
 // receiveLogOnly stores a snapshot in new storage, and hands that to the reconciler.
-func (s *snapshots) receiveLogOnly(in *inbound) error {
-	x := &rebuildRequest{s: in.g.stream, member: in.r.ID(), granted: make(chan error, 1)}
+func (s *snapshots) receiveLogOnly(in *inbound, replaces *storage.Applied) error {
+	x := &rebuildRequest{s: in.g.stream, member: in.r.ID(), from: in.arrival.From, replaces: replaces, granted: make(chan error, 1)}
 	select {
 	case s.forLogOnly <- x:
 	case <-s.host.Ctx.Done():
@@ -173,6 +182,7 @@ func (s *snapshots) receiveLogOnly(in *inbound) error {
 	if err := <-x.granted; err != nil {
 		return err
 	}
+	in.r = x.r
 	err := x.install(in)
 	x.err = err
 	select {
@@ -187,9 +197,16 @@ func (s *snapshots) receiveLogOnly(in *inbound) error {
 
 // beginRebuild lends a log-only replica's storage to an arriving snapshot, or refuses it. The reconciler calls it.
 func (rp *repairer) beginRebuild(x *rebuildRequest) (err error) {
+	if x.replaces != nil {
+		rp.displace(x.s, x.member, *x.replaces)
+	}
 	s, j := x.s, rp.job(x.s)
 	if j == nil || j.state != repair.LogOnly || j.id != x.member || s.gone.Load() || j.rebuilding != nil || !s.health.get().Established() {
 		return errors.New("the snapshot is no longer needed")
+	}
+	x.r, err = s.runLogOnly(j.id)
+	if err != nil {
+		return err
 	}
 	if x.store, err = rp.stores.get(storeOf(s.Config())); err != nil {
 		j.sourceSeen = time.Time{}

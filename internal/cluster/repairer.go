@@ -218,6 +218,10 @@ func logUnhealthy(s *Stream, h *repair.Health) {
 		s.logger().Info("Memory replica is empty after the restart; copying it from the other servers", "replica", h.Replica)
 		return
 	}
+	if isDisplaced(h) {
+		s.logger().Warn("Discarding an outdated memory replica, because its snapshot does not fit beside it", "replica", h.Replica)
+		return
+	}
 	s.logger().Error("Replica is unhealthy", "replica", h.Replica, "error", healthError(h))
 }
 

@@ -81,8 +81,17 @@ func (s *snapshots) receive(a *transfer.Arrival) error {
 	defer in.release()
 	g.receiving.Add(1)
 	defer g.receiving.Add(-1)
+	if g.inMemory() {
+		state, err := in.peek()
+		if err != nil {
+			return err
+		}
+		if fits := in.reserveMemory(state); !fits && g.storedBytes() > 0 {
+			return s.receiveWithoutRoom(in, state.Applied)
+		}
+	}
 	if r.LogOnly() {
-		return s.receiveLogOnly(in)
+		return s.receiveLogOnly(in, nil)
 	}
 	machine := r.Machine().(stager)
 	staged, m, err := in.stage(machine)

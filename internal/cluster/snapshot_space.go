@@ -35,6 +35,7 @@ const (
 type snapshotSpace struct {
 	mu        sync.Mutex
 	inbound   map[*inbound]bool
+	memory    int64                 // promised to the snapshots of memory streams
 	shortages map[memberOf]shortage // by the receiving member, which is on another server if this one is the sender
 }
 
@@ -196,6 +197,9 @@ type inbound struct {
 	g       *group
 	r       *replica.Replica
 	arrival *transfer.Arrival
+	source  io.Reader // the arrival, after what peek has taken from it
+
+	memory int64 // see reserveMemory; guarded by snapshotSpace.mu
 
 	room     int64 // at the start
 	read     atomic.Int64
@@ -206,7 +210,7 @@ var errNoRoom = errors.New("too little disk space for the snapshot")
 
 // reserve sets disk space aside for a snapshot, or refuses it. The caller must call release.
 func (s *snapshots) reserve(g *group, r *replica.Replica, a *transfer.Arrival) (*inbound, error) {
-	in := &inbound{s: s, g: g, r: r, arrival: a}
+	in := &inbound{s: s, g: g, r: r, arrival: a, source: a}
 	if g.inMemory() {
 		return in, nil
 	}
@@ -238,6 +242,8 @@ func (in *inbound) release() {
 	in.s.space.mu.Lock()
 	defer in.s.space.mu.Unlock()
 	delete(in.s.space.inbound, in)
+	in.s.space.memory -= in.memory
+	in.memory = 0
 }
 
 func (in *inbound) member() memberOf { return memberOf{in.g.id, in.r.ID()} }
@@ -252,7 +258,7 @@ func (in *inbound) Read(p []byte) (int, error) {
 			return 0, errNoRoom
 		}
 	}
-	n, err := in.arrival.Read(p)
+	n, err := in.source.Read(p)
 	in.read.Add(int64(n))
 	return n, err
 }

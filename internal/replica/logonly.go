@@ -33,6 +33,12 @@ func forLogOnly(m *pb.Message) bool {
 	return m.GetType() != pb.MsgTimeoutNow && m.GetType() != pb.MsgSnap
 }
 
+// Lacks reports whether a group's log is intact, but has never had the committed entry at.
+func Lacks(log *wal.Log, group wal.GroupID, at Entry) bool {
+	st, ok := log.State(group)
+	return ok && st.Damage == nil && !follows(log, group, at, &st)
+}
+
 // Fits checks that a group's log is intact and has every entry after at, the last entry that the state machine applied.
 func Fits(log *wal.Log, group wal.GroupID, at Entry) error {
 	st, ok := log.State(group)
