@@ -60,7 +60,7 @@ func TestSecurityRotationKeepsDurables(t *testing.T) {
 func TestSecurityUnownedDurables(t *testing.T) {
 	t.Parallel()
 	const rights = `password: pw, kv: {bucket: shop, allow: [read, write]}, permissions: {publish: ["$JS.API.>", "$JS.ACK.>"]}}, `
-	s := process.New(t, `authorization { users: [{user: app, `+rights+`{user: app2, `+rights+`{user: admin, password: pw}] }`)
+	s := process.New(t, "kv { exclusive_grants: false }\n"+`authorization { users: [{user: app, `+rights+`{user: app2, `+rights+`{user: admin, password: pw}] }`)
 	as := func(user string) jetstream.JetStream { return connectJS(t, s, nats.UserInfo(user, "pw")) }
 	openShop(t, as("admin"))
 	consumeDurables(t, as("app"), "before")
@@ -69,7 +69,7 @@ func TestSecurityUnownedDurables(t *testing.T) {
 	consumeDurables(t, as("app2"), "after")
 	const warning = "durable consumers that have no owner"
 	equal(t, "a warning after the rotation", strings.Contains(s.LogTail(20), warning), false)
-	reconfigure(t, s, "authorization {", "kv { exclusive_grants: true }\nauthorization {")
+	reconfigure(t, s, "kv { exclusive_grants: false }", "")
 	eventually(t, "the log has the warning", func() bool { return strings.Contains(s.LogTail(20), warning) })
 }
 
@@ -143,7 +143,7 @@ func TestSecurityReloadReportsWhatOutlivesGrants(t *testing.T) {
 	_, err = js.CreateConsumer(ctx, "KV_shop", jetstream.ConsumerConfig{Durable: "indexer"})
 	must(t, err)
 	reconfigure(t, s, "allow: read}]", `allow: read}, {bucket: shop, keys: secret, deny: read}], permissions: {publish: "$KV.>"}`)
-	for _, text := range []string{"bucket cache copies keys of bucket shop", "indexer", `user "app" may publish to ["$KV.>"]`} {
+	for _, text := range []string{"bucket cache copies keys of bucket shop", "indexer", `user "app" has grants, so its permission to publish to ["$KV.>"]`} {
 		eventually(t, "the log has "+text, func() bool { return strings.Contains(s.LogTail(20), text) })
 	}
 }

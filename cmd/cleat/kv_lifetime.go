@@ -75,7 +75,7 @@ func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string
 
 // markerTTL returns the TTL for the bucket's delete markers, which is normally the value that the user gave. If the
 // user gave none and --keep-ttl is set, markers are still needed so that watchers see keys expire. markerTTL then
-// returns the minimum, one second, because a key with history cannot have a TTL below the marker TTL.
+// returns the minimum, one second, because nats-server raises the TTL of a key with history to the marker TTL.
 func (l *lifetimeFlags) markerTTL(given time.Duration) time.Duration {
 	if l.keepTTL && given == 0 {
 		return time.Second

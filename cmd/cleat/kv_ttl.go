@@ -68,20 +68,27 @@ func (r *clientRun) warnOfExtendedTTL(ctx context.Context, bucket string) {
 		origin, _ := kv.BucketName(cfg.Name)
 		fmt.Fprintf(cli.Stderr, "cleat: warning: the key expires after %s, not %s, because the bucket's TTL is shorter\n  to raise it for all keys: %s\n",
 			shortDuration(cfg.MaxAge), shortDuration(r.TTL), r.Target.Command("cleat", "kv", "edit", origin, "--ttl", shortDuration(r.TTL)))
-	case r.TTL < natskv.ShortestTTL(cfg):
-		r.warnOfShortestTTL(cfg, fmt.Sprintf("the TTL is %s, not %s", shortDuration(natskv.ShortestTTL(cfg)), shortDuration(r.TTL)))
+	case r.TTL < b.ShortestTTL(cfg):
+		r.warnOfShortestTTL(cfg, fmt.Sprintf("the TTL is %s, not %s", shortDuration(b.ShortestTTL(cfg)), shortDuration(r.TTL)))
 	}
 }
 
 // warnOfMarkerTTL warns if the flags of `kv add` or `kv edit` make a bucket extend short TTLs.
-func (r *clientRun) warnOfMarkerTTL(b *bucketFlags, cfg *jetstream.StreamConfig) {
-	if shortest := natskv.ShortestTTL(cfg); shortest > time.Second && (b.set.Changed("marker-ttl") || b.set.Changed("history")) {
-		r.warnOfShortestTTL(cfg, "no key can have a TTL below "+shortDuration(shortest))
+func (r *clientRun) warnOfMarkerTTL(ctx context.Context, flags *bucketFlags, bucket string) {
+	if !flags.set.Changed("marker-ttl") && !flags.set.Changed("history") {
+		return
+	}
+	b, err := natskv.Open(ctx, r.JS, bucket)
+	if err != nil {
+		return // The change has succeeded, so the command must not fail.
+	}
+	if shortest := b.ShortestTTL(&b.Info.Config); shortest > time.Second {
+		r.warnOfShortestTTL(&b.Info.Config, "no key can have a TTL below "+shortDuration(shortest))
 	}
 }
 
 func (r *clientRun) warnOfShortestTTL(cfg *jetstream.StreamConfig, effect string) {
 	bucket, _ := kv.BucketName(cfg.Name)
-	fmt.Fprintf(cli.Stderr, "cleat: warning: %s, because a bucket with history extends TTLs to its marker TTL\n  to allow shorter ones: %s\n",
+	fmt.Fprintf(cli.Stderr, "cleat: warning: %s, because on this server a bucket with history extends TTLs to its marker TTL\n  to allow shorter ones: %s\n",
 		effect, r.Target.Command("cleat", "kv", "edit", bucket, "--marker-ttl", "1s"))
 }

@@ -32,6 +32,12 @@ func (s *StreamSource) Key() string {
 	return name + " " + keyPart(filters) + " " + keyPart(destinations)
 }
 
+// Copier is the user who has set up a mirror or source.
+type Copier struct {
+	Account string `json:"account"`
+	User    string `json:"user"`
+}
+
 func keyPart(subjects []string) string {
 	out := make([]string, len(subjects))
 	for i, s := range subjects {

@@ -138,6 +138,9 @@ type StreamInfo struct {
 	// one expires without a marker, the previous revision is the key's value again. It is 0 if that holds for all.
 	KeyEndFrom uint64 `json:"cleat_key_end_from,omitempty"`
 
+	// ShortTTLs is set if a bucket honors a key's TTL that is below its marker TTL. Otherwise it does only without history.
+	ShortTTLs bool `json:"cleat_short_ttls,omitempty"`
+
 	// Allowance is the part of State.Bytes that does not count against max_bytes. It is nil unless the bucket has that
 	// limit, and is or was a copy.
 	Allowance *int64 `json:"cleat_allowance,omitempty"`

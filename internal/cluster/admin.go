@@ -14,15 +14,34 @@ import (
 // CreateStream creates a stream, or finds the one that has this configuration already. done is
 // called once the stream serves; err may be an *api.Error (refused) or one of this package's.
 func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
-	c.createStream(account, cfg, l, 0, done)
+	c.CreateStreamAs(account, Requester{}, cfg, l, done)
+}
+
+// Requester is who asks for a stream's configuration. The zero value is unknown.
+type Requester struct {
+	Editor string     // see meta.UpdateStream.Editor
+	Copier api.Copier // see meta.Stream.Copiers
+}
+
+// copier returns the user to record for the new origins of a configuration.
+func (c *Cluster) copier(by Requester, cfg *api.StreamConfig) api.Copier {
+	if len(cfg.Origins()) == 0 || !c.Understands(meta.FormatDefaults) {
+		return api.Copier{}
+	}
+	return by.Copier
+}
+
+// CreateStreamAs is CreateStream for a client.
+func (c *Cluster) CreateStreamAs(account string, by Requester, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
+	c.createStream(account, by, cfg, l, 0, done)
 }
 
 // ReplaceStream is CreateStream, but atomically deletes old, which has the same name. It needs meta.FormatHistories.
 func (c *Cluster) ReplaceStream(old *Stream, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
-	c.createStream(old.Account(), cfg, l, old.Assignment().Group, done)
+	c.createStream(old.Account(), Requester{}, cfg, l, old.Assignment().Group, done)
 }
 
-func (c *Cluster) createStream(account string, cfg *api.StreamConfig, l meta.Limits, replaces uint64, done func(*Stream, bool, error)) {
+func (c *Cluster) createStream(account string, by Requester, cfg *api.StreamConfig, l meta.Limits, replaces uint64, done func(*Stream, bool, error)) {
 	l, full, refused := c.reserve(account, cfg, l)
 	if refused != nil {
 		done(nil, false, refused)
@@ -38,7 +57,7 @@ func (c *Cluster) createStream(account string, cfg *api.StreamConfig, l meta.Lim
 			return
 		}
 		command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers,
-			Seed: incarnationSeed(c.Peers), Replaces: replaces})
+			Seed: incarnationSeed(c.Peers), Replaces: replaces, Copier: c.copier(by, cfg)})
 		c.change(account, command, func(s *Stream, r *meta.Result, err error) {
 			created := r != nil && r.Created
 			if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.IsUp(id) }); created && i >= 0 {
@@ -51,14 +70,13 @@ func (c *Cluster) createStream(account string, cfg *api.StreamConfig, l meta.Lim
 
 // UpdateStream replaces a stream's configuration; otherwise as CreateStream.
 func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Limits, done func(*Stream, error)) {
-	c.UpdateStreamIf(account, "", cfg, nil, nil, l, done)
+	c.UpdateStreamIf(account, Requester{}, cfg, nil, nil, l, done)
 }
 
 // UpdateStreamIf is UpdateStream for a configuration that has inherited the expected settings. It fails with
 // meta.ErrSettingsChanged if the stream no longer has them. Before meta.FormatSettings, it ignores the condition.
-// base, if not nil, is the same condition for the whole configuration, from meta.FormatConditions on. editor is
-// meta.UpdateStream.Editor.
-func (c *Cluster) UpdateStreamIf(account, editor string, cfg *api.StreamConfig, expected *api.Settings, base *api.StreamConfig, l meta.Limits, done func(*Stream, error)) {
+// base, if not nil, is the same condition for the whole configuration, from meta.FormatConditions on.
+func (c *Cluster) UpdateStreamIf(account string, by Requester, cfg *api.StreamConfig, expected *api.Settings, base *api.StreamConfig, l meta.Limits, done func(*Stream, error)) {
 	if cfg.Replicas > 1 && !c.Clustered() {
 		done(nil, api.ErrReplicasNotSupported)
 		return
@@ -85,8 +103,9 @@ func (c *Cluster) UpdateStreamIf(account, editor string, cfg *api.StreamConfig, 
 		u.Base = base
 	}
 	if c.Understands(meta.FormatEvents) {
-		u.Editor = editor
+		u.Editor = by.Editor
 	}
+	u.Copier = c.copier(by, cfg)
 	command := meta.Encode(meta.KindUpdateStream, u)
 	c.change(account, command, func(s *Stream, _ *meta.Result, err error) {
 		if errors.Is(err, api.ErrNoPeers) {

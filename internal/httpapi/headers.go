@@ -10,7 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // conditionHeaders are the NATS conditions. The server evaluates them for a single write.
@@ -111,7 +110,7 @@ func (c *call) setTTL(h nats.Header, text string) error {
 	if err != nil {
 		return err
 	}
-	if cfg := &c.bucket.Info.Config; !cfg.AllowMsgTTL || ttl < natskv.ShortestTTL(cfg) {
+	if cfg := &c.bucket.Info.Config; !cfg.AllowMsgTTL || ttl < c.bucket.ShortestTTL(cfg) {
 		return failf(http.StatusBadRequest, "bucket %s does not allow a TTL of %v; to allow it: cleat kv edit %[1]s --marker-ttl 1s", c.bucket.Name, ttl)
 	}
 	h.Set(header.TTL, ttl.String())

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/jetstream/ingest"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -19,6 +20,11 @@ func (c *call) sender() string {
 		return ""
 	}
 	return ingest.WriterOf(c.by.Client)
+}
+
+// requester returns who asks for a stream's configuration.
+func (c *call) requester() cluster.Requester {
+	return cluster.Requester{Editor: c.sender(), Copier: c.by.Copier()}
 }
 
 // actionFields returns the log fields that say who acted on the request's stream, followed by more.

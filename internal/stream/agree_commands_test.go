@@ -143,6 +143,7 @@ var commandGenerators = map[Kind]commandGenerator{
 	KindTrackVanished: {1, roleKV, func(*logGenerator) []byte { return EncodeTrackVanished() }},
 	KindWindowStep:    {1, roleKV, func(g *logGenerator) []byte { return EncodeWindowStep(oneOf[uint64](g, 4, 256)) }},
 	KindStepBytes:     {1, roleAny, func(g *logGenerator) []byte { return EncodeStepBytes(g.stepBytes()) }},
+	KindShortTTLs:     {1, roleKV, func(*logGenerator) []byte { return EncodeShortTTLs() }},
 	KindKeyEnd:        {1, roleKV, func(g *logGenerator) []byte { return EncodeKeyEnd(g.Uint64N(3)) }},
 	KindRetire:        {1, roleAny, func(g *logGenerator) []byte { return EncodeRetire(2, g.oneIn(2) && !g.s.Retired()) }},
 	KindBranch:        {1, roleBucket, func(g *logGenerator) []byte { return g.branch(api.CauseRepair).Encode() }},

@@ -138,6 +138,7 @@ func (g *logGenerator) configure() []byte {
 	c := &Configure{Config: g.config, Revision: g.edits, Created: 1, Sweeps: g.config.Retention == api.InterestRetention}
 	c.Leases, c.Writers, c.Retains = g.format >= 8, g.format >= 8 && g.config.MayHoldWriters(), g.format >= 8 && g.config.Retain() > 0
 	c.Links, c.Stepwise, c.Events, c.Exact = c.Retains && g.format >= 9, g.format >= 12, g.format >= 13, g.format >= 16
+	c.ShortTTLs = g.allows(KindShortTTLs)
 	if c.Events {
 		c.Editor = generatedWriter
 	}

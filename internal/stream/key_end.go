@@ -69,7 +69,9 @@ func (a *apply) carryLifetimes(next *settings) {
 	old, last := a.set, a.tx.State().LastSeq
 	if old != nil {
 		next.Exact, next.Lifetimes = next.Exact || old.Exact, old.Lifetimes
+		next.ShortTTLs = next.ShortTTLs || old.ShortTTLs
 	}
+	next.ShortTTLs = next.ShortTTLs && next.isBucket()
 	next.Exact = next.Exact && next.isBucket()
 	if !next.Exact || !next.issuesRevisions() {
 		return

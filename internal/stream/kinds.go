@@ -145,6 +145,9 @@ const (
 	// | bytes uvarint |.
 	KindStepBytes Kind = 101
 
+	// KindShortTTLs sets Configure.ShortTTLs, for a bucket that was last configured before meta.FormatDefaults.
+	KindShortTTLs Kind = 108
+
 	// KindTouch stores a key's value again, to restart its TTL. It is encoded like KindPublish, with | flags 1 | as data.
 	KindTouch Kind = 110
 )
@@ -316,6 +319,8 @@ func init() {
 		KindStepBytes: {name: "StepBytes", format: 17, stores: never, urgency: Immediate,
 			apply: (*apply).applyStepBytes},
 
+		KindShortTTLs: {name: "ShortTTLs", format: 18, stores: never, urgency: Immediate,
+			apply: (*apply).applyShortTTLs},
 		KindTouch: {name: "Touch", format: 18, messages: oneMessage, scope: itsKey, growth: touchGrowth,
 			apply: decoded(decodePublish, (*apply).touch)},
 	}

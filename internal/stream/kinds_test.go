@@ -84,6 +84,7 @@ func exampleCommands() [][]byte {
 		{byte(KindCountAllowance)},
 		withUndoBudget(1, EncodeExpire()),
 		EncodeTouch(key, nil, true),
+		EncodeShortTTLs(),
 	}
 }
 

@@ -266,9 +266,6 @@ func (o *oracle) rolledBack(before *oracle, began time.Time, out string) rule {
 			written = want.newest().Time
 		}
 		end := deadlineOf(want.newest(), written, before.TTL)
-		if floor := began.Add(before.MarkerTTL); timed && before.History > 1 && end.latest.Before(floor) {
-			end.latest = floor // keys.md: "With a history above 1, a TTL below --marker-ttl is raised to it".
-		}
 		return sameDeadline(end, got.deadline, time.Second+took)
 	}
 }

@@ -20,7 +20,7 @@ func (v *View) MemoryLosses() (all []MemoryLoss) {
 		if g.memoryLost.IsZero() {
 			continue
 		}
-		text := fmt.Sprintf("%s is kept in memory, and lost its contents at %s; its revisions started again at 1",
+		text := fmt.Sprintf("%s is kept in memory, and lost its contents at %s",
 			g.name(), g.memoryLost.UTC().Format(time.RFC3339))
 		all = append(all, MemoryLoss{Account: g.Account, Stream: g.Stream, Time: g.memoryLost, Text: text})
 	}

@@ -37,11 +37,13 @@ type Rollback struct {
 	renewed map[string]bool          // the keys that get the bucket's TTL as their own, so that they inherit no other
 	made    time.Time
 	config  *jetstream.StreamConfig
+
+	shortest time.Duration // see natskv.Bucket.ShortestTTL
 }
 
 // TTLsExtended lists the keys whose remaining TTL is shorter than the bucket allows, so that they will expire later.
 func (plan *Rollback) TTLsExtended() (keys []string, to time.Duration) {
-	to = natskv.ShortestTTL(plan.config)
+	to = plan.shortest
 	for _, c := range plan.Changes {
 		if ttl := plan.ttls[c.Key]; ttl > 0 && ttl+time.Second <= to {
 			keys = append(keys, c.Key)
@@ -168,7 +170,7 @@ func (c Past) planWhole(ctx context.Context, b *natskv.Bucket, filter string, th
 		return nil, &SplitError{Before: t.From - 1, After: t.To}
 	}
 	plan := c.plan(then.Entries, now, &b.Info.Config)
-	plan.filter = filter
+	plan.filter, plan.shortest = filter, b.ShortestTTL(plan.config)
 	return plan, c.planShapes(ctx, b, plan, then, now)
 }
 

@@ -46,6 +46,8 @@ type CreateStream struct {
 	Seed uint64 `json:"seed,omitempty"`
 	// Replaces is the group of a stream of the same name that is deleted if this one is created. It needs FormatHistories.
 	Replaces uint64 `json:"replaces,omitempty"`
+	// Copier is recorded for the stream's origins; see Stream.Copiers. It needs FormatDefaults.
+	Copier api.Copier `json:"copier,omitzero"`
 }
 
 // UpdateStream replaces the configuration of a stream.
@@ -72,6 +74,9 @@ type UpdateStream struct {
 
 	// Editor is who asked for the update, as an encoded api.Writer. It needs FormatEvents.
 	Editor string `json:"editor,omitempty"`
+
+	// Copier is recorded for the origins that the update adds; see Stream.Copiers. It needs FormatDefaults.
+	Copier api.Copier `json:"copier,omitzero"`
 }
 
 // ErrSettingsChanged refuses an update that would undo a concurrent one. Compare its value, because errors.Is matches

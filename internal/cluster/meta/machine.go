@@ -56,6 +56,10 @@ type Stream struct {
 	// Editor is the UpdateStream.Editor of this revision.
 	Editor string `json:"editor,omitempty"`
 
+	// Copiers has the users who set up the stream's origins, by api.StreamSource.Key. It is not part of Config, so that no
+	// client can change it.
+	Copiers map[string]api.Copier `json:"copiers,omitempty"`
+
 	// Opened is set once the only replica has had a durable log; see SoleExisted.
 	Opened bool `json:"opened,omitempty"`
 

@@ -33,6 +33,7 @@ func (m *Machine) create(tx storage.Tx, c *CreateStream) *Result {
 		m.remove(tx, &DeleteStream{Account: k.Account, Name: k.Name})
 	}
 	s := &Stream{Account: c.Account, Group: m.newGroup(tx, c.Seed), Revision: 1, Created: m.time(), Config: c.Config}
+	s.Copiers = copiersAfter(nil, &c.Config, c.Copier)
 	for _, server := range c.Servers {
 		r := Replica{ID: m.issue(tx), Server: server}
 		s.Replicas = append(s.Replicas, r)
@@ -66,6 +67,7 @@ func (m *Machine) update(tx storage.Tx, c *UpdateStream) *Result {
 	}
 	s := *old
 	s.Config, s.Revision, s.Editor = c.Config, old.Revision+1, c.Editor
+	s.Copiers = copiersAfter(old, &c.Config, c.Copier)
 	if err := m.scale(tx, &s, c); err != nil {
 		return &Result{Err: err}
 	}

@@ -3,6 +3,8 @@ package meta
 import (
 	"sync"
 	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/api"
 )
 
 // streamView mirrors the table of streams for lookups by key. Shards and the readers of peer connections, which serve
@@ -13,6 +15,8 @@ import (
 type streamView struct {
 	byKey  sync.Map // Key to *Stream
 	issued atomic.Uint64
+
+	copiers atomic.Pointer[map[api.Copier]bool] // of every stream that has been in the view; replaced when it grows
 }
 
 // Stream returns a stream, or nil. It does not block.
@@ -29,6 +33,7 @@ func (m *Machine) Issued() uint64 { return m.streams.issued.Load() }
 func (v *streamView) publish(streams map[Key]*Stream, changed []Key, issued uint64) {
 	for _, k := range changed {
 		if s := streams[k]; s != nil {
+			v.addCopiers(s)
 			v.byKey.Store(k, s)
 		} else {
 			v.byKey.Delete(k)

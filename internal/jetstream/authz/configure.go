@@ -25,6 +25,9 @@ func (c *Sender) MissingToConfigure(old, cfg *api.StreamConfig, creates bool) (m
 	case old == nil || !sameFlow(old, cfg):
 		missing = c.missingOutside(cfg)
 	}
+	if detaches := c.missingToDetach(old, cfg); detaches != "" {
+		return detaches
+	}
 	if missing == "" {
 		missing = missingRight(c, cfg, old, creates)
 	}

@@ -32,6 +32,9 @@ func (c *Sender) Decide(r *Request) (refused *api.Error) {
 	case c.grants == nil && c.remote == "" && !r.extension():
 		return nil
 	}
+	if refused := c.refuseCopyRead(r); refused != nil {
+		return refused
+	}
 	if r.kind.keys != nil {
 		r.kind.keys(r)
 	}

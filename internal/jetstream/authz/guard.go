@@ -24,11 +24,23 @@ type Guard struct {
 	// Forwards reports whether an account's messages may be served elsewhere although they name no domain. It follows the
 	// configuration, because subscriptions can change between the check and the routing. It may be nil.
 	Forwards func(account string) bool
+
+	Copies Copies // may be nil
 }
 
 // Admit authorizes a message before it is routed.
 func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.Verdict) {
 	by := clientIn(c, c.Account(), g.Domain)
+	if by.copies() != nil && !strings.HasPrefix(subj, "$KV.") { // Not every read reaches Decide.
+		r, _ := Parse(subj, hdr, body)
+		by.remote = r.prefix
+		if refused := by.refuseCopyRead(&r); refused != nil {
+			v.Header, v.Data = r.Refusal(refused)
+			v.Decided, v.Refused = true, true
+			return v
+		}
+		by.remote = ""
+	}
 	name := subj
 	switch {
 	case by.grants == nil:

@@ -243,6 +243,10 @@ func UserOf(domain string, a *broker.Account, cfg *api.ConsumerConfig) string {
 // Outdated reports whether one of the user's consumers selects other keys than it would if it were created now.
 func (r *Review) Outdated(stream string, cfg *api.ConsumerConfig) bool {
 	now, before := senderWith(r.Now, r.Account, r.Domain), senderWith(r.Before, r.Account, r.Domain)
+	if g, _ := r.Account.Broker().Guard.(Guard); g.Copies != nil && now.Restricted() &&
+		now.lostOriginOf(g.Copies, api.Copier{Account: r.Account.Name(), User: r.User}, stream) != nil {
+		return true
+	}
 	asked := subject.Selection{Allow: filtersOf(cfg)}
 	has, may := asked, asked.And(now.readable(stream))
 	if cfg.Readable != nil {

@@ -25,6 +25,9 @@ const apiAudit = "$JS.EVENT.ADVISORY.API"
 func (g Guard) Shows(to broker.Recipient, m *broker.Msg) bool {
 	by := clientIn(to.Client, to.Client.Account(), g.Domain)
 	if name, ok := deliveredBy(m.Reply); ok {
+		if by.lostOrigin(name) != nil {
+			return false
+		}
 		if bucket, ok := kv.BucketName(name); ok {
 			return by.watches(bucket, m.Subject) && awaitsTransfer(to)
 		}
@@ -32,7 +35,8 @@ func (g Guard) Shows(to broker.Recipient, m *broker.Msg) bool {
 	}
 	if rest, ok := strings.CutPrefix(m.Reply, "$JS.SNAPSHOT.ACK."); ok {
 		name := subject.Token(rest, 1)
-		return (!kv.IsBucket(name) || by.backsUp(name)) && (to.Addressed() || to.Expected() || !broker.IsInbox(to.To()) && to.Permitted())
+		return by.lostOrigin(name) == nil && (!kv.IsBucket(name) || by.backsUp(name)) &&
+			(to.Addressed() || to.Expected() || !broker.IsInbox(to.To()) && to.Permitted())
 	}
 	switch status, isStatus := header.CutStatus(m.Header); {
 	case isStatus && bytes.HasPrefix(status, []byte("100 "+api.RemovalsDescription)):
@@ -44,7 +48,7 @@ func (g Guard) Shows(to broker.Recipient, m *broker.Msg) bool {
 	}
 	from, republished := storedAs(m.Header)
 	switch {
-	case republished && !by.receivesRepublished(from):
+	case republished && (!by.receivesRepublished(from) || by.lostOrigin(from.stream) != nil):
 		return false
 	case !republished && from.stream != "" && (kv.IsBucket(from.stream) || broker.IsInbox(to.To()) && to.Contested()): // another user's direct get
 		return false

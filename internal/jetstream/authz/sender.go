@@ -273,6 +273,11 @@ func (c *Sender) writable(bucket string) subject.Selection {
 // MayRead reports whether the sender has some way to read all messages of an origin that match the filter. If the
 // origin is reachable only through its API prefix, the sender must be allowed to create a consumer on it.
 func (c *Sender) MayRead(o *api.StreamSource, filter string) bool {
+	return c.permitsRead(o, filter) && (!o.Here() || c.lostOrigin(o.Name) == nil)
+}
+
+// permitsRead is MayRead without regard to what the origin itself copies.
+func (c *Sender) permitsRead(o *api.StreamSource, filter string) bool {
 	bucket, ok := kv.BucketName(o.Name)
 	if c.grants == nil || !ok {
 		return c.listedRead(o, filter)
