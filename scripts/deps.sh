@@ -7,14 +7,16 @@ cd "$(dirname "$0")/.."
 if ! command -v npm >/dev/null; then
   echo "deps: npm is missing: the JavaScript clients and the web console will be skipped; install Node.js 20 or later"
 else
-  for dir in clients/js compat/js internal/monitor/console/web; do
+  for dir in clients/js clients/js-client compat/js internal/monitor/console/web; do
     # The stamp holds the lock file that was installed: nothing to do while it is the same.
     if ! cmp -s $dir/package-lock.json $dir/node_modules/.cleat-lock; then
       (cd $dir && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
       cp $dir/package-lock.json $dir/node_modules/.cleat-lock
     fi
   done
-  npm --prefix clients/js run --silent build # The tests of the manual and of locks import it.
+  for dir in clients/js clients/js-client; do
+    npm --prefix $dir run --silent build # The examples and the tests in Go import them.
+  done
 fi
 
 # debian WHAT OUTCOME PACKAGE... installs packages in CI, and says elsewhere what is missing.
@@ -107,6 +109,18 @@ python_environments() {
   venv bin/venv-other "$python" clients/python/requirements-test.txt
 }
 
+# other_node installs a second supported version of Node.js in bin/node, for the tests of the JavaScript packages.
+other_node() {
+  local version=20
+  command -v node >/dev/null && [ ! -x bin/node/bin/node ] || return 0
+  [[ $(node --version) != v20.* ]] || version=22
+  if [ "${CI:-}" = true ] && command -v micromamba >/dev/null; then
+    micromamba create --yes --quiet --prefix "$PWD/bin/node" --override-channels --channel conda-forge "nodejs=$version"
+  else
+    echo "deps: the JavaScript packages are tested with one version of Node.js; for a second, install Node.js $version in bin/node"
+  fi
+}
+
 # "deps.sh nightly" installs what only the long suites need.
 if [ "${1:-}" = nightly ]; then
   for need in strace:strace fusermount3:fuse3 nft:nftables ip:iproute2 debootstrap:debootstrap systemd-nspawn:systemd-container \
@@ -126,6 +140,7 @@ if [ "${1:-}" = nightly ]; then
 fi
 
 python_environments
+other_node
 
 # What the pages for users call, and few machines lack.
 for tool in curl jq openssl socat; do

@@ -1,7 +1,12 @@
 // The reads and atomic batches of one bucket; see "Transactions" in cleat's docs/protocol.md.
 import { headers, type Msg, type MsgHdrs, type NatsConnection } from "@nats-io/nats-core";
-import { LockError, Unavailable, unlessAborted } from "./errors.js";
-import { dropStaleSockets, leaveIfCutOff, requireMovable } from "./failover.js";
+import { LockError, type LockErrorCode, Unavailable, unlessAborted } from "./errors.js";
+import { leaveIfCutOff, requireMovable } from "./failover.js";
+import { dropStaleSockets } from "./private.js";
+import type { Fields } from "./values.js";
+
+/** Connection is the part of the official client that a Bucket uses. */
+export type Connection = Pick<NatsConnection, "info" | "isClosed" | "isDraining" | "publish" | "reconnect" | "request">;
 
 /** BucketOptions says how a bucket is reached. */
 export interface BucketOptions {
@@ -25,6 +30,12 @@ export interface Ack extends ApiReply {
 export interface Stored {
   revision: number;
   value: Uint8Array | null;
+  header?: (name: string) => string;
+}
+
+/** Found is the reply to a get or a touch. */
+export interface Found extends ApiReply {
+  entry?: Stored;
 }
 
 /** Step is one message of an atomic batch. The batch fails unless the key is at the revision, if that is given. */
@@ -33,6 +44,14 @@ export interface Step {
   key: string;
   revision?: number;
   value?: Uint8Array;
+  fields?: Fields;
+}
+
+/** Message is one message of a write. */
+export interface Message {
+  subject: string;
+  value: Uint8Array;
+  headers?: MsgHdrs;
 }
 
 /** Reading says how a bucket is read. */
@@ -41,9 +60,16 @@ export interface Reading {
   stale: boolean;
 }
 
+/** Config is the part of a stream's configuration that says how it is read. */
+export interface Config {
+  allow_direct?: boolean;
+  mirror?: { name: string; subject_transforms?: unknown[] };
+  metadata?: Record<string, string>;
+}
+
 interface Info extends ApiReply {
   cleat_history?: object;
-  config: { allow_direct?: boolean; mirror?: object; metadata?: Record<string, string> };
+  config: Config;
 }
 
 interface MessageReply extends ApiReply {
@@ -52,10 +78,23 @@ interface MessageReply extends ApiReply {
 
 const noLeader = 10008;
 const noMessage = 10037;
+const noBucket = 10059;
 export const wrongRevision = 10071;
+const ttlDisabled = 10166;
 export const incompleteBatch = 10176;
+const upgradeIncomplete = 10185;
+export const leaseEnded = 20001;
+const cannotKeepLock = 20082;
 
-const expectedRevision = "Nats-Expected-Last-Subject-Sequence";
+const codes: Record<number, LockErrorCode> = {
+  [wrongRevision]: "conflict",
+  [ttlDisabled]: "unsupported",
+  [upgradeIncomplete]: "unsupported",
+  [leaseEnded]: "lost",
+  [cannotKeepLock]: "unsupported",
+};
+
+export const expectedRevision = "Nats-Expected-Last-Subject-Sequence";
 const requestTimeout = 5000;
 export const retryPause = 200;
 
@@ -68,7 +107,8 @@ const notStored = (description: string, err_code = 0): Ack => ({ seq: 0, error: 
 function undelivered(error: unknown): Ack | undefined {
   // The connection may come from another copy of nats-core, whose errors are not instances of this copy's classes.
   const failed = error as { message?: string; isNoResponders?(): boolean } | undefined;
-  if (failed?.isNoResponders?.()) return notStored("the bucket has not answered", noLeader);
+  if (failed?.isNoResponders?.()) return notStored("the bucket has not answered (no responders)", noLeader);
+  if (error instanceof Unavailable) return notStored(error.message, noLeader);
   // A denied inbox proves nothing.
   return /permissions violation for publish|max_payload size exceeded/i.test(failed?.message ?? "") ? notStored(String(error)) : undefined;
 }
@@ -79,21 +119,45 @@ export function actualRevision({ error }: ApiReply): number | undefined {
   return found ? Number(found[1]) : undefined;
 }
 
-/** encode copies a value, because it may be sent after the caller has reused its buffer. */
-export function encode(value: string | Uint8Array): Uint8Array {
-  if (typeof value === "string") return new TextEncoder().encode(value);
-  if (!ArrayBuffer.isView(value)) throw new LockError("invalid", `a value must be a string or a Uint8Array, not ${typeof value}`);
-  return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice();
+/** settled returns a reply, unless its error is temporary. */
+export function settled<R extends ApiReply>(reply: R): R {
+  if (temporary(reply)) throw new Unavailable(reply.error?.description);
+  return reply;
+}
+
+/** directReply decodes the reply to a direct get or a touch. */
+export function directReply(message: Msg): Found {
+  const found = message.headers;
+  const revision = found?.get("Nats-Sequence");
+  if (found && revision) return { entry: stored(Number(revision), (name) => found.get(name), message.data) };
+  if (!found?.code) return message.json<Found>();
+  const { code, description } = found;
+  return { error: { code, err_code: code === 404 ? noMessage : code === 503 ? noLeader : 0, description: description || message.string() } };
+}
+
+export function isMarker(header: (name: string) => string): boolean {
+  return ["DEL", "PURGE", "MaxAge", "Purge", "Remove"].includes(header("KV-Operation") || header("Nats-Marker-Reason"));
+}
+
+export function headersOf(fields: Fields): MsgHdrs {
+  const all = headers();
+  for (const [name, text] of Object.entries(fields)) all.set(name, text);
+  return all;
 }
 
 /** Bucket is a bucket in a JetStream domain, as reached through one connection. */
 export class Bucket {
   readonly api: string;
   readonly switchServers: boolean;
-  readonly #writePrefix: string;
+  readonly writePrefix: string;
+  keyPrefix: string;
+  /** verb is for error messages. */
+  protected verb = "update";
+  /** missing is the code for a bucket that does not exist. */
+  protected missing: LockErrorCode = "refused";
   #payloadMax: number;
 
-  constructor(readonly nc: NatsConnection, readonly name: string, { domain, switchServers = false }: BucketOptions) {
+  constructor(readonly nc: Connection, readonly name: string, { domain, switchServers = false }: BucketOptions) {
     if (typeof name !== "string" || !/^[-\w]+$/.test(name)) throw new LockError("invalid", `invalid bucket ${JSON.stringify(name)}`);
     if (domain && !/^[^\s.*>]+$/.test(domain)) throw new LockError("invalid", `invalid domain ${JSON.stringify(domain)}`);
     if (switchServers) requireMovable(nc);
@@ -101,13 +165,24 @@ export class Bucket {
     this.switchServers = switchServers;
     this.#payloadMax = nc.info?.max_payload ?? Infinity;
     this.api = domain ? `$JS.${domain}.API.` : "$JS.API.";
-    this.#writePrefix = domain ? this.api : "";
+    this.writePrefix = domain ? this.api : "";
+    this.keyPrefix = `$KV.${name}.`;
   }
 
   /** subject returns the subject of a key. It refuses names that would change the meaning of a subject. */
   subject(key: string): string {
-    if (typeof key !== "string" || !/^[-/=\w]+(\.[-/=\w]+)*$/.test(key)) throw new LockError("invalid", `invalid key ${JSON.stringify(key)}`);
-    return `$KV.${this.name}.${key}`;
+    if (typeof key !== "string" || !/^[-/=\w]+(\.[-/=\w]+)*$/.test(key)) {
+      throw new LockError("invalid", `invalid key ${JSON.stringify(key)}: use letters, digits and -/=_, with dots between tokens`);
+    }
+    return this.keyPrefix + key;
+  }
+
+  /** failure returns the error for a reply that has one. */
+  failure(action: string, { error }: ApiReply): LockError {
+    const code = error?.err_code ?? 0;
+    if (code === noBucket) return new LockError(this.missing, `cannot ${action}: the bucket does not exist`);
+    const hint = code === ttlDisabled ? `; to enable it, run: cleat kv edit ${this.name} --marker-ttl 1s` : "";
+    return new LockError(codes[code] ?? "refused", `cannot ${action}: ${error?.description}${hint}`, { cause: error });
   }
 
   /** refusal returns why a failed request will never succeed, or undefined. */
@@ -124,67 +199,80 @@ export class Bucket {
     return reply;
   }
 
-  /** open makes sure that the bucket has transactions. Other servers may store the messages of a batch one by one. */
+  /** config returns the bucket's configuration. Other servers than cleat may store the messages of a batch one by one. */
+  async config(timeout = requestTimeout): Promise<Config> {
+    const info = await this.ask<Info>(`STREAM.INFO.KV_${this.name}`, undefined, timeout);
+    if (info.error) throw this.failure(`${this.verb} ${this.name}`, info);
+    if (!info.cleat_history) throw new LockError("unsupported", `cannot ${this.verb} ${this.name}: the server must be cleat 0.11 or later`);
+    return info.config;
+  }
+
+  /** open makes sure that the bucket has transactions. */
   async open(): Promise<Reading> {
-    const { cleat_history: history, config } = this.#accepted((await this.#repeatable(`${this.api}STREAM.INFO.KV_${this.name}`)).json<Info>());
-    if (!history) throw new LockError("unsupported", `cannot update ${this.name}: the server must be cleat 0.11 or later`);
+    const config = await this.config();
     if (config.mirror) throw new LockError("unsupported", `cannot update ${this.name}: it is a mirror; update its origin`);
     return { direct: config.allow_direct === true, stale: config.metadata?.["cleat.reads"] === "stale" };
   }
 
-  get(key: string, direct: boolean): Promise<Stored> {
-    return direct ? this.#getDirect(key) : this.#getStored(key);
+  /** ask sends an API request that is safe to repeat. An error in the reply is not temporary. */
+  async ask<R extends ApiReply>(subject: string, request: object | undefined, timeout: number): Promise<R> {
+    return settled((await this.repeatable(this.api + subject, request ? JSON.stringify(request) : "", timeout)).json<R>());
   }
 
-  async #getDirect(key: string): Promise<Stored> {
-    const message = await this.#repeatable(`${this.api}DIRECT.GET.KV_${this.name}.${this.subject(key)}`);
-    const found = message.headers;
-    if (found?.has("Nats-Sequence")) return stored(Number(found.get("Nats-Sequence")), (name) => found.get(name), message.data);
-    if (found?.code === 404) return { revision: 0, value: null };
-    if (found?.code === 503) throw new Unavailable(found.description);
-    throw new LockError("refused", `cannot read ${this.name} > ${key}: ${found?.description || message.string()}`);
+  async get(key: string, direct: boolean, timeout = requestTimeout): Promise<Stored> {
+    const found = direct
+      ? directReply(await this.repeatable(`${this.api}DIRECT.GET.KV_${this.name}.${this.subject(key)}`, "", timeout))
+      : await this.#getStored(key, timeout);
+    return this.entry(found, "read", key);
   }
 
-  async #getStored(key: string): Promise<Stored> {
-    const request = JSON.stringify({ last_by_subj: this.subject(key) });
-    const reply = (await this.#repeatable(`${this.api}STREAM.MSG.GET.KV_${this.name}`, request)).json<MessageReply>();
-    if (reply.error?.err_code === noMessage) return { revision: 0, value: null };
-    const { seq, hdrs, data } = this.#accepted(reply).message;
+  entry(found: Found, verb: string, key: string): Stored {
+    if (found.entry) return found.entry;
+    if (settled(found).error?.err_code === noMessage) return { revision: 0, value: null };
+    throw this.failure(`${verb} ${this.name} > ${key}`, found);
+  }
+
+  async #getStored(key: string, timeout: number): Promise<Found> {
+    const reply = await this.ask<MessageReply>(`STREAM.MSG.GET.KV_${this.name}`, { last_by_subj: this.subject(key) }, timeout);
+    if (reply.error) return reply;
+    const { seq, hdrs, data } = reply.message;
     const lines = atob(hdrs ?? "").split("\r\n");
     const header = (name: string) => lines.find((line) => line.startsWith(`${name}:`))?.slice(name.length + 1).trim() ?? "";
-    return stored(seq, header, Uint8Array.from(atob(data ?? ""), (byte) => byte.charCodeAt(0)));
+    return { entry: stored(seq, header, Uint8Array.from(atob(data ?? ""), (byte) => byte.charCodeAt(0))) };
   }
 
   /** revision learns a key's revision without read access, from a write that must fail. It is undefined if that fails otherwise. */
   async revision(key: string): Promise<number | undefined> {
-    const impossible = headers();
-    impossible.set(expectedRevision, `${Number.MAX_SAFE_INTEGER}`);
-    const reply = (await this.#repeatable(this.#writePrefix + this.subject(key), "", impossible)).json<Ack>();
-    if (temporary(reply)) throw new Unavailable(reply.error?.description);
-    return actualRevision(reply);
+    const impossible = headersOf({ [expectedRevision]: `${Number.MAX_SAFE_INTEGER}` });
+    return actualRevision(settled((await this.repeatable(this.writePrefix + this.subject(key), "", requestTimeout, impossible)).json<Ack>()));
   }
 
-  /** commit sends an atomic batch once. It throws only the code "unknown": without a reply, or when the signal aborts. */
+  /** commit sends an atomic batch once, like write. */
   async commit(steps: Step[], timeout: number, signal: AbortSignal): Promise<Ack> {
     // A check is published to a key that the batch writes, because the user may only be allowed to read its own.
     const carrier = steps.find(({ operation }) => operation === "put" || operation === "delete")?.key;
     const batch = crypto.randomUUID();
     const messages = steps.map((step, i) => ({
-      subject: this.#writePrefix + this.subject(step.operation === "check" ? carrier ?? step.key : step.key),
+      subject: this.writePrefix + this.subject(step.operation === "check" ? carrier ?? step.key : step.key),
       value: step.value ?? new Uint8Array(),
       headers: this.#headers(step, batch, i + 1),
     }));
+    messages.at(-1)!.headers.set("Nats-Batch-Commit", "1");
+    return this.write(messages, timeout, steps.at(-1)!.key, signal, (reply) => reply.json<Ack>());
+  }
+
+  /** write sends messages once, the last as a request. It throws only the code "unknown": without a reply, or when the signal aborts. */
+  async write<R>(messages: Message[], timeout: number, key: string, signal: AbortSignal | undefined, decode: (reply: Msg) => R): Promise<R | Ack> {
     const last = messages.at(-1)!;
-    last.headers.set("Nats-Batch-Commit", "1");
     // Headers count toward the limit. They are ASCII, so each character is a byte.
-    if (messages.some((message) => message.value.length + String(message.headers).length > this.#payloadMax)) {
+    if (messages.some((message) => message.value.length + String(message.headers ?? "").length > this.#payloadMax)) {
       return notStored(`a value exceeds the server's max_payload of ${this.#payloadMax} bytes, which includes its headers`);
     }
     if (this.nc.isClosed() || this.nc.isDraining()) return notStored("the connection is closed");
-    const send = async (): Promise<Ack> => {
+    const send = async (): Promise<R | Ack> => {
       try {
         for (const member of messages.slice(0, -1)) this.nc.publish(member.subject, member.value, { headers: member.headers });
-        return (await this.nc.request(last.subject, last.value, { headers: last.headers, timeout })).json<Ack>();
+        return decode(await this.nc.request(last.subject, last.value, { headers: last.headers, timeout }));
       } catch (error) {
         const reply = undelivered(error);
         if (!reply) throw error;
@@ -195,12 +283,12 @@ export class Bucket {
       return await unlessAborted(send(), signal);
     } catch (cause) {
       const lost = cause instanceof LockError && cause.lost;
-      throw new LockError("unknown", `the write of ${steps.at(-1)?.key} was not confirmed: ${String(cause)}`, { cause, lost });
+      throw new LockError("unknown", `the write of ${key} was not confirmed: ${String(cause)}`, { cause, lost });
     }
   }
 
-  #headers({ operation, key, revision }: Step, batch: string, sequence: number): MsgHdrs {
-    const all = headers();
+  #headers({ operation, key, revision, fields = {} }: Step, batch: string, sequence: number): MsgHdrs {
+    const all = headersOf(fields);
     all.set("Nats-Batch-Id", batch);
     all.set("Nats-Batch-Sequence", `${sequence}`);
     if (revision !== undefined) all.set(expectedRevision, `${revision}`);
@@ -213,26 +301,18 @@ export class Bucket {
     return all;
   }
 
-  /** repeatable sends a request that changes nothing. */
-  async #repeatable(subject: string, body = "", fields?: MsgHdrs): Promise<Msg> {
+  /** repeatable sends a request that is safe to repeat, and throws Unavailable if that may help. */
+  async repeatable(subject: string, body: string, timeout: number, fields?: MsgHdrs): Promise<Msg> {
     try {
-      return await this.request(subject, body, requestTimeout, fields);
+      return await this.request(subject, body, timeout, fields);
     } catch (error) {
       const refusal = this.refusal(error);
-      if (refusal) throw new LockError("refused", `cannot update ${this.name}: ${refusal}`, { cause: error });
+      if (refusal) throw new LockError("refused", `cannot ${this.verb} ${this.name}: ${refusal}`, { cause: error });
       throw new Unavailable(`the server has not answered (${String(error)})`);
     }
-  }
-
-  #accepted<R extends ApiReply>(reply: R): R {
-    const { error } = reply;
-    if (!error) return reply;
-    if (temporary(reply)) throw new Unavailable(error.description);
-    throw new LockError("refused", `cannot update ${this.name}: ${error.code === 404 ? "the bucket does not exist" : error.description}`);
   }
 }
 
 function stored(revision: number, header: (name: string) => string, value: Uint8Array): Stored {
-  const marker = header("KV-Operation") || header("Nats-Marker-Reason");
-  return { revision, value: ["DEL", "PURGE", "MaxAge", "Purge", "Remove"].includes(marker) ? null : value };
+  return isMarker(header) ? { revision, value: null } : { revision, value, header };
 }

@@ -21,9 +21,7 @@ export interface Grant {
   sent: number;
 }
 
-const cannotKeepLock = 20082;
-
-const nanosPerMs = 1e6;
+export const nanosPerMs = 1e6;
 const firstTimeout = 2000;
 
 /** A move can lead to the same server again, so a refused renewal does not wait for the next one. */
@@ -137,13 +135,10 @@ export class Contender {
 
   /** checkReply throws if repeating an acquire will not help. */
   #checkReply(reply: Reply): void {
-    const { error } = reply;
     if (reply.reason === "occupied") {
       throw this.#failure("occupied", "the key holds data, which a lock never replaces; lock another key, or delete this one");
     }
-    if (!error || temporary(reply)) return;
-    if (error.code === 404) throw this.#failure("refused", "the bucket does not exist");
-    throw this.#failure(error.err_code === cannotKeepLock ? "unsupported" : "refused", error.description);
+    if (reply.error && !temporary(reply)) throw this.bucket.failure(`lock ${this.name}`, reply);
   }
 
   #failure(code: LockErrorCode, cause: string): LockError {

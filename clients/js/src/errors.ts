@@ -1,5 +1,7 @@
 /** The causes of a LockError. After "unknown", a write may or may not have been stored. */
-export type LockErrorCode = "invalid" | "unsupported" | "refused" | "occupied" | "timeout" | "lost" | "unknown";
+export type LockErrorCode =
+  | "invalid" | "unsupported" | "refused" | "occupied" | "timeout" | "lost" | "unknown"
+  | "conflict" | "missing"; // only from @cleatkv/client
 
 /** LockError is the error of every failed operation, and the reason of a lock's signal. */
 export class LockError extends Error {
@@ -36,7 +38,8 @@ export async function withAnySignal<T>(signals: (AbortSignal | undefined)[], use
 }
 
 /** unlessAborted stops waiting when the signal aborts, but leaves the work running. */
-export function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
+export function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+  if (!signal) return promise;
   return new Promise((resolve, reject) => {
     const abort = () => reject(signal.reason);
     if (signal.aborted) abort();

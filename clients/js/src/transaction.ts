@@ -1,8 +1,9 @@
 // Optimistic transactions: read, compute, and commit only if nothing that was read has changed.
 import {
-  type Ack, type Bucket, encode, incompleteBatch, type Reading, retryPause, type Step, type Stored, temporary, wrongRevision,
+  type Ack, actualRevision, type Bucket, incompleteBatch, leaseEnded, type Reading, retryPause, settled, type Step, type Stored, wrongRevision,
 } from "./bucket.js";
 import { LockError, Unavailable, unlessAborted } from "./errors.js";
+import { checkOptions, encode, type Entry, type Fields, int64, leaseHeader, lifetime, type PutOptions, StoredEntry, ttlHeader } from "./values.js";
 
 /** UpdateOptions limits a transaction. */
 export interface UpdateOptions {
@@ -12,18 +13,15 @@ export interface UpdateOptions {
   signal?: AbortSignal;
 }
 
-/** Entry is the value of a key. */
-export interface Entry {
-  value: Uint8Array;
-  string(): string;
-}
-
 /** Transaction is one run of the function that update calls. If a method fails, the run fails, even if the function goes on. */
 export interface Transaction {
-  /** get returns a key's value, including this transaction's own writes, or null. The key must not change meanwhile. */
+  /** get returns a key's entry, or null. The key must not change meanwhile. It sees this transaction's own writes, with the revision 0. */
   get(key: string): Promise<Entry | null>;
-  /** put sets a key's value when the transaction commits. */
-  put(key: string, value: string | Uint8Array): void;
+  /** put sets a key's value when the transaction commits. The key loses a TTL or a lease that is not given again. */
+  put(key: string, value: string | Uint8Array, options?: PutOptions): void;
+  /** add adds to a counter, and returns its new value. The key keeps its lease, and its own TTL unless one is given. */
+  add(key: string, amount?: number, options?: { ttl?: number }): Promise<number>;
+  add(key: string, amount: bigint, options?: { ttl?: number }): Promise<bigint>;
   /** delete deletes a key when the transaction commits. */
   delete(key: string): void;
 }
@@ -72,16 +70,37 @@ class Run implements Transaction {
   async get(key: string): Promise<Entry | null> {
     try {
       this.#admit(key);
-      const { value } = this.writes.get(key) ?? this.reads.get(key) ?? await this.#read(key);
-      return value ? { value: encode(value), string: () => new TextDecoder().decode(value) } : null;
+      if (!this.writes.has(key) && !this.reads.has(key)) await this.#read(key);
+      const { value, revision } = this.#current(key);
+      return value && new StoredEntry(key, encode(value), revision);
     } catch (error) {
       this.failure ??= error;
       throw error;
     }
   }
 
-  put(key: string, value: string | Uint8Array): void {
-    this.#write(key, () => ({ operation: "put", key, value: encode(value) }));
+  put(key: string, value: string | Uint8Array, options: PutOptions = {}): void {
+    this.#write(key, () => ({ operation: "put", key, value: encode(value), fields: lifetime(checkOptions(options, "ttl", "lease")) }));
+  }
+
+  add(key: string, amount?: number, options?: { ttl?: number }): Promise<number>;
+  add(key: string, amount: bigint, options?: { ttl?: number }): Promise<bigint>;
+  async add(key: string, amount: number | bigint = 1, options: { ttl?: number } = {}): Promise<number | bigint> {
+    await this.get(key);
+    let total = 0n;
+    this.#write(key, () => {
+      const { value, header } = this.#current(key); // A concurrent add may have written it since the get.
+      const text = value ? new TextDecoder().decode(value) : "0";
+      if (!/^\s*[-+]?\d{1,64}\s*$/.test(text)) throw new LockError("refused", `cannot add to ${key}: the value is not a 64-bit integer`);
+      total = BigInt(text) + int64(amount);
+      if ([BigInt(text), total].some((n) => BigInt.asIntN(64, n) !== n)) throw new LockError("refused", `cannot add to ${key}: the counter would overflow`);
+      if (typeof amount === "number" && !Number.isSafeInteger(Number(total))) {
+        throw new LockError("invalid", `cannot add to ${key}: the result exceeds 2^53, so the amount must be a bigint`);
+      }
+      const kept: Fields = Object.fromEntries([ttlHeader, leaseHeader].flatMap((name) => header?.(name) ? [[name, header(name)]] : []));
+      return { operation: "put", key, value: encode(`${total}`), fields: { ...kept, ...lifetime(checkOptions(options, "ttl")) } };
+    });
+    return typeof amount === "bigint" ? total : Number(total);
   }
 
   delete(key: string): void {
@@ -98,9 +117,9 @@ class Run implements Transaction {
   }
 
   /** validate reads the keys again. If none has changed, all had their values together at the time of the last read. */
-  async validate(): Promise<void> {
+  async validate(always = false): Promise<void> {
     const reads = [...this.reads];
-    if (reads.length < 2 && !this.fence) return;
+    if (reads.length < 2 && !this.fence && !always) return;
     const keys = new Set(this.reads.keys());
     const latest = await this.fetch(this.fence ? keys.add(this.fence.key) : keys);
     this.fence?.requireHeld(latest.get(this.fence.key)?.revision);
@@ -118,12 +137,16 @@ class Run implements Transaction {
     return [...checks, ...await unlessAborted(Promise.all(writes), this.signal)];
   }
 
-  async #read(key: string): Promise<Stored> {
+  /** current returns the state of a key that has been read or written. */
+  #current(key: string): Stored {
+    const write = this.writes.get(key);
+    return write ? { revision: 0, value: write.value ?? null, header: (name) => write.fields?.[name] ?? "" } : this.reads.get(key)!;
+  }
+
+  async #read(key: string): Promise<void> {
     const found = this.prefetched.get(key) ?? await this.latest(key);
     this.signal.throwIfAborted(); // Node.js would warn about a listener for each of many concurrent gets.
-    const first = this.reads.get(key) ?? found; // Concurrent gets of a key must agree.
-    this.reads.set(key, first);
-    return first;
+    if (!this.reads.has(key)) this.reads.set(key, found); // Concurrent gets of a key must agree.
   }
 
   #write(key: string, step: () => Step): void {
@@ -206,17 +229,19 @@ export class Update {
     const reply = await (this.fence ?? this.bucket).commit(steps, commitTimeout, run.signal);
     const { error } = reply;
     if (!error) return;
-    let cause = error.description;
     if (error.err_code === wrongRevision) {
       if (this.fence) this.fence.requireHeld((await unlessAborted(run.latest(this.fence.key), run.signal)).revision);
-      throw new Conflict();
+      // The server protects a lock by refusing even its current revision.
+      const locked = steps.find(({ fields, revision }) => fields?.[leaseHeader] && revision && revision === actualRevision(reply));
+      throw locked ? new LockError("refused", `cannot write ${locked.key}: the key is a lock`) : new Conflict();
     }
+    if (error.err_code === leaseEnded) await run.validate(true); // If add has kept that lease, its key has changed as well.
     if (error.err_code === incompleteBatch) {
       this.#incomplete++;
-      cause = "a part of the transaction was lost, or the user may not access one of its keys";
+      const cause = "a part of the transaction was lost, or the user may not access one of its keys";
       if (this.#incomplete < incompleteBatchesMax) throw new Unavailable(cause);
+      throw new LockError("refused", `cannot update ${this.bucket.name}: ${cause}`);
     }
-    if (temporary(reply)) throw new Unavailable(cause);
-    throw new LockError("refused", `cannot update ${this.bucket.name}: ${cause}`);
+    throw this.bucket.failure(`update ${this.bucket.name}`, settled(reply));
   }
 }

@@ -11,8 +11,6 @@ from typing import Any, NamedTuple
 from ._bucket import NO_BUCKET, RETRY_PAUSE, Bucket, Reply, error_code, temporary
 from ._errors import KeyOccupied, LockBusy, LockError, LockTimeout, LockUnsupported
 
-CANNOT_KEEP_LOCK = 20082
-
 NANOSECONDS = 10**9
 FIRST_TIMEOUT = 2.0
 
@@ -119,8 +117,8 @@ class Contender:
         try:
             return dict(json.loads((await self.bucket.request(subject, json.dumps(request).encode(), timeout)).data))
         except Exception as error:
-            if refusal := self.bucket.refusal(subject, earlier):
-                raise self._failure(LockError, refusal) from error
+            if refusal := self.bucket.refusal(subject, earlier, error):
+                raise self.bucket.failure(f"lock {self.name}", refusal) from error
             self.obstacle = f"the server has not answered ({str(error) or type(error).__name__})"
             return {}
 
@@ -146,12 +144,8 @@ class Contender:
         if reply.get("reason") == "occupied":
             advice = "the key holds data, which a lock never replaces; lock another key, or delete this one"
             raise self._failure(KeyOccupied, advice)
-        if "error" not in reply or temporary(reply):
-            return
-        code = error_code(reply)
-        if code == NO_BUCKET:
-            raise self._failure(LockError, "the bucket does not exist")
-        raise self._failure(LockUnsupported if code == CANNOT_KEEP_LOCK else LockError, reply["error"]["description"])
+        if "error" in reply and not temporary(reply):
+            raise self.bucket.failure(f"lock {self.name}", reply)
 
     def _failure(self, kind: type[LockError], cause: str) -> LockError:
         return kind(f"cannot lock {self.name}: {cause}")

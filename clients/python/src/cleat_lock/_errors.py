@@ -2,28 +2,40 @@
 
 
 class LockError(Exception):
-    """A lock, a fenced write or a transaction has failed."""
+    """A call has failed."""
 
 
-class LockBusy(LockError):
+class Conflict(LockError):
+    """The key is not in the state that the call requires."""
+
+
+class NotFound(LockError):
+    """The bucket does not exist."""
+
+
+class Denied(LockError):
+    """The login was refused, or the user lacks a permission."""
+
+
+class LockBusy(Conflict):
     """try_lock found the lock taken."""
 
 
 class LockTimeout(LockError, TimeoutError):
-    """The lock was not acquired in time, or the transaction ran out of time and wrote nothing."""
+    """The lock was not acquired in time, or another call ran out of time and wrote nothing."""
 
 
 class LockLost(LockError):
-    """The lock is no longer held. Earlier writes of its block may have been stored."""
+    """The lock or lease is no longer held. Earlier writes of its block may have been stored."""
 
 
 class LockUnsupported(LockError):
-    """The server or the bucket cannot keep this lock, or has no transactions."""
+    """The server or the bucket lacks a feature that the call needs."""
 
 
-class KeyOccupied(LockError):
+class KeyOccupied(Conflict):
     """The key holds data, which a lock never replaces."""
 
 
 class OutcomeUnknown(LockError):
-    """A fenced write or a transaction was not confirmed, and may have been stored."""
+    """A write was not confirmed, and may have been stored."""

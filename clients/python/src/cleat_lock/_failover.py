@@ -1,7 +1,6 @@
 """Moves a connection away from a server that cannot serve it. `nc` is nats-py's client, or a stand-in for it."""
 
 import asyncio
-from contextlib import suppress
 from typing import Any
 
 # A connection moves at most this often, because a cluster without a quorum gives it a reason to move all the time.
@@ -36,13 +35,3 @@ async def _move(nc: Any) -> None:
         await asyncio.sleep(MOVE_INTERVAL)
     finally:
         nc.options["dont_randomize"] = ordered
-
-
-def drop_abandoned_socket(nc: Any) -> None:
-    """Let a reconnect proceed. nats-py first waits for the old server to take all unsent bytes, even if it is dead.
-
-    There is no public way to do this, so it does nothing on a client with other internals.
-    """
-    with suppress(AttributeError, RuntimeError):  # These also come from a transport that has finished closing.
-        if nc.is_reconnecting and (writer := nc._transport._io_writer).is_closing():
-            writer.transport.abort()

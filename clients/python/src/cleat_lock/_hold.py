@@ -1,66 +1,24 @@
-"""The validity of a held lock: its renewals, the cancellation of its block, and its fenced commits."""
-
-import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from time import monotonic
+"""One hold of a lock, and its fenced commits."""
 
 from ._bucket import Reply, Step
-from ._contender import Contender, Grant, spawn
-from ._errors import LockError, LockLost
-from ._outcome import Outcome
-
-# A holder gives up after this part of the TTL, which leaves the rest for its work to stop.
-VALID_PART = 0.75
-
-# Libraries swallow cancellations, as nats-py does on Python 3.11, and that looks like a block that is cleaning up. So a
-# block that has lost its lock gets until this part of the TTL, or at most CLEANUP_MAX. From then on, it is
-# canceled again and again until it ends.
-CLEANUP_PART = 0.9
-CLEANUP_MAX = 5.0
-CANCEL_INTERVAL = 0.01
+from ._contender import Contender, Grant
+from ._errors import LockLost
+from ._renewals import Renewals
 
 
-class Hold:
-    """One hold of a lock. It belongs to the task that runs the block; other threads may only read `held`."""
+class Hold(Renewals):
+    """The renewals of a lock, and the writes that depend on its token."""
 
     def __init__(self, contender: Contender, grant: Grant) -> None:
-        task = asyncio.current_task()
-        assert task is not None
+        super().__init__(contender.name, contender.ttl, grant.sent, self._renew_lock)
         self.key, self.token = contender.key, grant.token
-        self._contender, self._lease, self._task = contender, grant.lease, task
-        self.outcome = Outcome()
-        self._confirmed = grant.sent  # when the last confirmed request was sent
-        self._ended: str | None = None  # the cause
-        self._earlier_cancellations = task.cancelling()
-        self._cancellations = 0  # by this hold, until the block ends
-        self._timer = task.get_loop().call_later(self._until(VALID_PART), self._expire)
-
-    @property
-    def held(self) -> bool:
-        return self._ended is None and self._until(VALID_PART) > 0
-
-    @property
-    def canceled_from_outside(self) -> bool:
-        return self._task.cancelling() - self._cancellations > self._earlier_cancellations
+        self._contender, self._lease = contender, grant.lease
 
     def require_held(self, revision: int = 0) -> None:
         """Raise LockLost if the hold has ended, or if the lock's key was seen at a `revision` after the token."""
         if revision > self.token:  # A lower one may be a stale read. If not, the next renewal finds out.
             self.lose("its key was changed")
-        if not self.held:
-            raise self.loss()
-
-    def lose(self, cause: str) -> None:
-        if self._ended is None:
-            self._ended = cause
-            self._timer.cancel()
-            # Not at once, because the caller may be the block, which could then end with a cancellation pending.
-            self._timer = self._task.get_loop().call_later(0, self._cancel_block)
-
-    def loss(self) -> LockLost:
-        cause = self._ended or "no renewal was confirmed in time"
-        return LockLost(f"{self._contender.name} is no longer held: {cause}")
+        super().require_held()
 
     async def commit(self, steps: list[Step], timeout: float) -> Reply:
         """Send a batch that is stored only if the lock still has this token."""
@@ -74,65 +32,8 @@ class Hold:
                 self.lose("a write with an unknown outcome could undo later writes")
             raise
 
-    @asynccontextmanager
-    async def block(self) -> AsyncIterator[None]:
-        """Renew the lock while a block runs. A loss cancels the block, and replaces its outcome with LockLost."""
-        renewals = spawn(self._keep_renewing())
-        try:
-            yield
-        except asyncio.CancelledError as error:
-            if self._cancellations and not self.canceled_from_outside:
-                raise self.loss() from error
-            raise
-        except Exception as error:
-            if self.held or isinstance(error, LockLost):
-                raise
-            raise self.loss() from error
-        else:
-            self.require_held()  # The block may have ignored its cancellation, or blocked the event loop.
-        finally:
-            self._ended = self._ended or "it was released"
-            self._timer.cancel()
-            renewals.cancel()
-            for _ in range(self._cancellations):
-                self._task.uncancel()
-            self._cancellations = 0
-
-    def _until(self, part: float) -> float:
-        return self._confirmed + part * self._contender.ttl - monotonic()
-
-    def _expire(self) -> None:
-        if self.held:  # It has been renewed since the timer was set.
-            self._timer = self._task.get_loop().call_later(self._until(VALID_PART), self._expire)
-        else:
-            self.lose("no renewal was confirmed in time")
-
-    def _cancel_block(self) -> None:
-        if not self._task.cancel():
-            return
-        pause = CANCEL_INTERVAL if self._cancellations else min(self._until(CLEANUP_PART), CLEANUP_MAX)
-        self._cancellations += 1
-        self._timer = self._task.get_loop().call_later(max(pause, CANCEL_INTERVAL), self._cancel_block)
-
-    async def _keep_renewing(self) -> None:
-        # Renewals overlap, so that a slow or lost reply does not delay the next one.
-        async with asyncio.TaskGroup() as renewals:
-            while True:
-                await asyncio.sleep(min(self._contender.ttl / 10, 5))
-                if not self.held:
-                    return
-                renewals.create_task(self._renew())
-
-    async def _renew(self) -> None:
-        sent = monotonic()  # The TTL counts from here, because the reply may be delayed.
-        try:
-            status = await self._contender.renew()
-        except LockError as error:
-            self.lose(str(error))
-            return
-        if not status or not self.held:
-            return
-        if status.get("token") == self.token and status.get("lease") == self._lease:
-            self._confirmed = max(self._confirmed, sent)
-        else:
-            self.lose("its key was changed, or its lease was ended")
+    async def _renew_lock(self) -> bool:
+        status = await self._contender.renew()
+        if status and (status.get("token") != self.token or status.get("lease") != self._lease):
+            raise LockLost("its key was changed, or its lease was ended")
+        return bool(status)

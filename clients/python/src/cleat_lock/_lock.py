@@ -13,14 +13,14 @@ from ._bucket import (
     Reply,
     Step,
     actual_revision,
-    encode,
     error_code,
 )
 from ._contender import Contender, Grant, spawn
-from ._errors import LockError, LockLost, LockTimeout
+from ._errors import LockLost, LockTimeout
 from ._hold import Hold
 from ._threads import BlockThreads, ended_within
 from ._transaction import GUARDED_ATTEMPTS, T, Transaction, Update
+from ._values import encode
 
 VALUE_BYTES_MAX = 4096
 REVISIONS_MAX = 1024
@@ -59,9 +59,9 @@ class Lock:
             raise self._hold.loss()
         if error_code(reply) == INCOMPLETE_BATCH:
             cause = f"the token check was lost, or the user may not read {self._contender.name}"
-            raise LockError(f"cannot write {key}: {cause}")
+            raise self._contender.bucket.denied(f"cannot write {key}: {cause}")
         if "error" in reply:
-            raise LockError(f"cannot write {key}: {reply['error']['description']}")
+            raise self._contender.bucket.failure(f"write {key}", reply)
         if len(self._revisions) >= REVISIONS_MAX:
             self._revisions.clear()
         self._revisions[key] = reply["seq"]
@@ -106,7 +106,7 @@ def lock(
 
     No exception undoes the block's earlier writes. If one of them is unconfirmed, LockLost is an OutcomeUnknown too.
     """
-    return _locked(Contender(Bucket(nc, bucket, domain, switch_servers), key, ttl), timeout, value, once=False)
+    return locked(Contender(Bucket(nc, bucket, domain, switch_servers), key, ttl), timeout, value, once=False)
 
 
 def try_lock(
@@ -122,11 +122,11 @@ def try_lock(
 ) -> AbstractAsyncContextManager[Lock]:
     """Like lock, but raise LockBusy if the lock is taken. By default, wait one TTL for the server's answer."""
     contender = Contender(Bucket(nc, bucket, domain, switch_servers), key, ttl)
-    return _locked(contender, ttl if timeout is None else timeout, value, once=True)
+    return locked(contender, ttl if timeout is None else timeout, value, once=True)
 
 
 @asynccontextmanager
-async def _locked(contender: Contender, timeout: float | None, value: str, once: bool) -> AsyncIterator[Lock]:
+async def locked(contender: Contender, timeout: float | None, value: str, once: bool) -> AsyncIterator[Lock]:
     if contender.ttl < 1 or contender.ttl % 1 != 0:
         raise ValueError(f"invalid ttl {contender.ttl}: use whole seconds, at least 1")
     if timeout is not None and not timeout > 0:

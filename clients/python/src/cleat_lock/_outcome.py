@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from ._errors import LockError, LockLost, LockTimeout, OutcomeUnknown
+from ._errors import Conflict, Denied, LockError, LockLost, LockTimeout, NotFound, OutcomeUnknown
 
 
 class LockLostOutcomeUnknown(LockLost, OutcomeUnknown):
@@ -19,12 +19,27 @@ class TimeoutOutcomeUnknown(OutcomeUnknown, TimeoutError):
     """A timeout has ended the block, and a write of the block may have been stored."""
 
 
+class ConflictOutcomeUnknown(Conflict, OutcomeUnknown):
+    """A condition has failed, and another write of the block may have been stored."""
+
+
+class NotFoundOutcomeUnknown(NotFound, OutcomeUnknown):
+    """The bucket does not exist, and a write of the block may have been stored."""
+
+
+class DeniedOutcomeUnknown(Denied, OutcomeUnknown):
+    """A call was denied, and another write of the block may have been stored."""
+
+
 # Each replacement is caught by the handlers of the exception that it replaces. Other types belong to the program.
 _ALSO_UNKNOWN: dict[type[BaseException], type[OutcomeUnknown]] = {
     LockError: OutcomeUnknown,
     LockLost: LockLostOutcomeUnknown,
     LockTimeout: LockTimeoutOutcomeUnknown,
     TimeoutError: TimeoutOutcomeUnknown,
+    Conflict: ConflictOutcomeUnknown,
+    NotFound: NotFoundOutcomeUnknown,
+    Denied: DeniedOutcomeUnknown,
 }
 
 _enclosing: ContextVar[tuple["Outcome", ...]] = ContextVar("cleat_lock_blocks", default=())

@@ -3,12 +3,15 @@
 import asyncio
 import itertools
 import random
-from collections.abc import Awaitable, Callable, Iterable
+import re
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
 from time import monotonic
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from ._bucket import (
     INCOMPLETE_BATCH,
+    LEASE_ENDED,
     RETRY_PAUSE,
     WRONG_REVISION,
     Bucket,
@@ -18,11 +21,12 @@ from ._bucket import (
     Reply,
     Step,
     Unavailable,
-    encode,
+    actual_revision,
     error_code,
-    temporary,
+    settled,
 )
 from ._errors import LockError, LockTimeout
+from ._values import LEASE_HEADER, TTL_HEADER, UNSET, Duration, Leased, encode, int64, lifetime
 
 T = TypeVar("T")
 
@@ -49,7 +53,7 @@ class Fence(Protocol):
     async def commit(self, steps: list[Step], timeout: float) -> Reply: ...
 
 
-class Conflict(Exception):
+class Changed(Exception):
     """A key has changed since it was read."""
 
 
@@ -66,40 +70,63 @@ class Transaction:
 
     async def get(self, key: str) -> bytes | None:
         """Return a key's value, including this transaction's own writes, or None. The key must not change meanwhile."""
-        self._admit(key, writing=False)
-        if write := self._writes.get(key):
-            return write.value if write.operation == "put" else None
-        if key not in self._reads:
-            try:
+        with self._using(key, writing=False):
+            if key not in self._writes and key not in self._reads:
                 entry = self._prefetched.get(key) or await self._bucket.get(key, self._reading.direct)
-            except Exception as error:
-                self._failure = self._failure or error
-                raise
-            self._reads.setdefault(key, entry)  # Concurrent gets of a key must agree.
-        return self._reads[key].value
+                self._reads.setdefault(key, entry)  # Concurrent gets of a key must agree.
+                return self._reads[key].value
+            return self._current(key).value
 
-    def put(self, key: str, value: bytes | str) -> None:
-        """Set a key's value when the transaction commits."""
-        self._admit(key, writing=True)
-        try:
-            self._writes[key] = Step("put", key, value=encode(value))
-        except (TypeError, ValueError) as error:
-            self._failure = self._failure or error
-            raise
+    def put(
+        self,
+        key: str,
+        value: bytes | str | None = None,
+        *,
+        json: Any = UNSET,
+        ttl: Duration | None = None,
+        lease: Leased | str | None = None,
+    ) -> None:
+        """Set a key's value when the transaction commits. The key loses a TTL or a lease that is not given again."""
+        with self._using(key, writing=True):
+            self._writes[key] = Step("put", key, value=encode(value, json), headers=lifetime(ttl, lease))
+
+    async def add(self, key: str, amount: int = 1, *, ttl: Duration | None = None) -> int:
+        """Add to a counter, and return its new value. The key keeps its lease, and its own TTL unless one is given."""
+        await self.get(key)
+        with self._using(key, writing=True):
+            _, value, headers = self._current(key)  # A concurrent add may have written it since the get.
+            if value is not None and not re.fullmatch(rb"\s*[-+]?\d{1,64}\s*", value):
+                raise LockError(f"cannot add to {key}: the value is not a 64-bit integer")
+            before = int(value or 0)
+            total = before + int64(amount, "amount")
+            if min(before, total) < -(2**63) or max(before, total) >= 2**63:
+                raise LockError(f"cannot add to {key}: the counter would overflow")
+            kept = {name: headers[name] for name in (TTL_HEADER, LEASE_HEADER) if name in headers}
+            self._writes[key] = Step("put", key, value=b"%d" % total, headers=kept | lifetime(ttl, None))
+            return total
 
     def delete(self, key: str) -> None:
         """Delete a key when the transaction commits."""
-        self._admit(key, writing=True)
-        self._writes[key] = Step("delete", key)
+        with self._using(key, writing=True):
+            self._writes[key] = Step("delete", key)
 
-    def _admit(self, key: str, writing: bool) -> None:
+    def _current(self, key: str) -> Entry:
+        """Return the state of a key that has been read or written."""
+        if write := self._writes.get(key):
+            return Entry(0, write.value if write.operation == "put" else None, write.headers)
+        return self._reads[key]
+
+    @contextmanager
+    def _using(self, key: str, writing: bool) -> Iterator[None]:
+        """Check a key, and record the failure of the method that uses it."""
         try:
             if self._ended:
                 raise ValueError("a transaction was used after its function had returned")
             self._bucket.subject(key)
             if writing and self._fence and key == self._fence.key:
                 raise ValueError(f"cannot write {key}: it is the lock's own key; keep data in another")
-        except (TypeError, ValueError) as error:
+            yield
+        except Exception as error:
             self._failure = self._failure or error
             raise
 
@@ -108,16 +135,16 @@ class Transaction:
         entries = await asyncio.gather(*(self._bucket.get(key, self._reading.direct) for key in keys))
         return dict(zip(keys, entries, strict=True))
 
-    async def _validate(self) -> None:
+    async def _validate(self, always: bool = False) -> None:
         """Read the keys again. If none has changed, all had their values together at the time of the last read."""
         reads = dict(self._reads)
-        if len(reads) < 2 and not self._fence:
+        if len(reads) < 2 and not self._fence and not always:
             return
         latest = await self._fetch(reads.keys() | ({self._fence.key} if self._fence else set()))
         if self._fence:
             self._fence.require_held(latest[self._fence.key].revision)
         if any(latest[key].revision != entry.revision for key, entry in reads.items()):
-            raise Conflict
+            raise Changed
 
     async def _steps(self, guarded: bool) -> list[Step]:
         """Return the writes, with a condition for every key that was read."""
@@ -154,7 +181,7 @@ class Update:
                 if attempt % 2 == 1:
                     tx._prefetched = await tx._fetch(contended)
                 return await self._attempt(tx, work)
-            except Conflict:
+            except Changed:
                 obstacle, contended = "its keys kept changing", list(tx._reads)
                 pause = random.uniform(0, BACKOFF_MIN * 2 ** (self._conflicts % BACKOFF_STEPS))
                 self._conflicts += 1
@@ -192,19 +219,22 @@ class Update:
         reply = await (self._fence or self._bucket).commit(steps, COMMIT_TIMEOUT)
         if "error" not in reply:
             return
-        cause = reply["error"]["description"]
         if error_code(reply) == WRONG_REVISION:
             if self._fence:
                 self._fence.require_held((await self._bucket.get(self._fence.key, tx._reading.direct)).revision)
-            raise Conflict
+            for step in steps:  # The server protects a lock by refusing even its current revision.
+                if LEASE_HEADER in step.headers and step.revision and step.revision == actual_revision(reply):
+                    raise LockError(f"cannot write {step.key}: the key is a lock")
+            raise Changed
+        if error_code(reply) == LEASE_ENDED:  # If add has kept that lease, its key has changed as well.
+            await tx._validate(always=True)
         if error_code(reply) == INCOMPLETE_BATCH:
             self._incomplete += 1
             cause = "a part of the transaction was lost, or the user may not access one of its keys"
             if self._incomplete < INCOMPLETE_BATCHES_MAX:
                 raise Unavailable(cause)
-        if temporary(reply):
-            raise Unavailable(cause)
-        raise LockError(f"cannot update {self._bucket.name}: {cause}")
+            raise self._bucket.denied(f"cannot update {self._bucket.name}: {cause}")
+        raise self._bucket.failure(f"update {self._bucket.name}", settled(reply))
 
 
 async def update(

@@ -1,0 +1,52 @@
+// Opens buckets on a connection.
+import { checkOptions, requireMovable } from "@cleatkv/lock/internal";
+import type { NatsConnection } from "@nats-io/transport-node";
+import { Bucket } from "./bucket.js";
+import { type CallOptions, checkTimeout, Core, defaultTimeout } from "./core.js";
+import { Link } from "./link.js";
+import type { Watchdog } from "./watchdog.js";
+
+export interface ClientOptions {
+  /** The default timeout of each call, in milliseconds: 10,000. */
+  timeout?: number;
+  /** Reconnects when the server is cut off from its cluster. That fails the connection's other pending requests. */
+  switchServers?: boolean;
+}
+
+/** Client opens buckets. `connect` returns one that fails over. */
+export class Client {
+  protected readonly link: Link;
+
+  /** The constructor uses an existing connection, which keeps its own failover options, and stays open after close. */
+  constructor(nc: NatsConnection, options?: ClientOptions);
+  /** @internal */
+  constructor(nc: NatsConnection, options: ClientOptions, watchdog: Watchdog);
+  constructor(nc: NatsConnection, options: ClientOptions = {}, watchdog?: Watchdog) {
+    const { timeout = defaultTimeout, switchServers = false } = checkOptions(options, "timeout", "switchServers");
+    if (switchServers) requireMovable(nc);
+    this.link = new Link(nc, checkTimeout(timeout), switchServers, watchdog);
+  }
+
+  /** nc is the official client's connection. */
+  get nc(): NatsConnection {
+    return this.link.nc;
+  }
+
+  /** bucket opens a bucket. `create` creates a missing one that allows TTLs, and never changes an existing one. */
+  async bucket(name: string, options: CallOptions & { create?: boolean; domain?: string } = {}): Promise<Bucket> {
+    const { create = false, domain } = checkOptions(options, "create", "domain", "timeout", "signal");
+    const core = new Core(this.link, name, domain);
+    await core.persist(`open ${name}`, "open", options, (timeout) => create ? core.loadOrCreate(timeout) : core.load(timeout));
+    return new Bucket(core);
+  }
+
+  /** close ends all calls and views. Close locks, leases and registrations first. */
+  close(): Promise<void> {
+    this.link.close();
+    return Promise.resolve();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}

@@ -1,0 +1,92 @@
+"""Registrations: keys that exist while their process runs."""
+
+import asyncio
+from time import monotonic
+from typing import Self
+
+from cleat_lock._bucket import EXPECTED_REVISION, Message, Unavailable
+from cleat_lock._contender import spawn
+from cleat_lock._errors import Conflict, Denied, LockError, LockLost, LockTimeout, NotFound, OutcomeUnknown
+from cleat_lock._values import LEASE_HEADER, Duration
+
+from ._core import FIRST_READ_TIMEOUT, RETRY_PAUSE, Core
+from ._lease import grant, renew, revoke
+
+RENEWALS_PER_TTL = 5
+
+
+class Registration:
+    """A key on a lease of its own. `error` is None if the last renewal has confirmed the key."""
+
+    def __init__(self, core: Core, key: str, value: bytes, ttl: int) -> None:
+        self.error: LockError | None = None
+        self._core, self._key, self._value, self._ttl = core, key, value, ttl
+        self._action = f"register {core.name} > {key}"
+        self._lease = ""
+        self._renewing: asyncio.Task[None] | None = None  # None until the key is first confirmed
+        self._unconfirmed: OutcomeUnknown | None = None
+
+    async def close(self) -> None:
+        """Delete the key, unless another writer has taken it over."""
+        if self._renewing:
+            self._renewing.cancel()
+        self.error = LockError("the registration is closed")
+        lease, self._lease = self._lease, ""
+        if lease:
+            await revoke(self._core, lease, self._ttl)
+
+    async def _open(self, timeout: Duration | None) -> Self:
+        try:
+            await self._core.persist(self._action, self._confirm, timeout)
+        except BaseException as error:
+            if self._lease:
+                spawn(self.close())
+            if self._unconfirmed and isinstance(error, LockError):
+                raise self._unconfirmed from error
+            raise
+        self._renewing = spawn(self._keep())
+        return self
+
+    async def _keep(self) -> None:
+        interval = pause = self._ttl / RENEWALS_PER_TTL
+        while not self._core.link.is_closed:
+            await asyncio.sleep(pause)
+            sent = monotonic()
+            try:
+                await self._core.persist(self._action, self._confirm, min(max(self._ttl / 2, 1), FIRST_READ_TIMEOUT))
+                self.error = None
+            except LockError as error:
+                self.error = error
+            pause = RETRY_PAUSE if isinstance(self.error, LockTimeout) else interval - (monotonic() - sent)
+        self.error = LockError("the connection is closed")
+
+    async def _confirm(self, timeout: float) -> None:
+        """Renew the lease, and write the key if it is not attached."""
+        core = self._core
+        if self._lease:
+            try:
+                if (await renew(core, self._lease, timeout)).get("keys"):
+                    return
+            except (LockLost, NotFound):
+                self._lease = ""
+        condition = await self._condition(timeout) if self._renewing else {}
+        self._lease = self._lease or await grant(core, self._ttl, timeout)
+        headers = condition | {LEASE_HEADER: self._lease}
+        message = Message(core.write_prefix + core.subject(self._key), self._value, headers)
+        try:
+            await core.store(self._action, self._key, message, timeout)
+        except LockLost as error:
+            raise Unavailable("the lease ended before the key was written") from error
+        except OutcomeUnknown as error:  # The next renewal shows whether it was stored.
+            self._unconfirmed = error
+            raise Unavailable(str(error)) from error
+
+    async def _condition(self, timeout: float) -> dict[str, str]:
+        """Return the headers that keep a repeated write from replacing a later registration."""
+        try:
+            entry = await self._core.get(self._key, self._core.direct, timeout)
+        except Denied:  # A service may have only the permission to write.
+            return {}
+        if LEASE_HEADER in entry.headers or "Cleat-Session" in entry.headers:
+            raise Conflict(f"cannot {self._action}: the key belongs to another lease or session")
+        return {EXPECTED_REVISION: str(entry.revision)}
