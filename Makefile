@@ -52,7 +52,7 @@ run: build ## Build without profile-guided optimization, and start a server: emb
 console: ## Rebuild the web console after a change to its source. Needs Node.js.
 	scripts/console.sh
 
-clients: deps ## Build the lock packages for JavaScript and Python, in dist/clients.
+clients: deps ## Build the packages for JavaScript and Python, in dist/clients.
 	scripts/clients.sh pack
 
 deps: ## Install what the tests need: JavaScript and Python packages, and as root on Debian in CI the C client and Chromium.
@@ -65,11 +65,11 @@ test: ## A few minutes, with only Go: state machines, storage, and a sample of t
 check: test ## The same as test.
 
 test-all: test deps ## Adds the short form of all other tests, with the JavaScript, Python and C clients, the console and real services.
-	@# The tests of the lock packages mostly wait, so they run beside the Go tests.
+	@# The tests of the client packages mostly wait, so they run beside the Go tests.
 	CLEAT="$(CURDIR)/bin/test/cleat" scripts/clients.sh test >bin/test/clients.log 2>&1 & clients=$$!; \
 	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -rest -p $(TEST_JOBS) -short -vet=off -timeout 30m -skip '^TestProduction$$'; \
-	status=$$?; wait $$clients || { cat bin/test/clients.log; echo "the tests of the lock packages failed"; exit 1; }; \
-	echo "The tests of the lock packages passed; see bin/test/clients.log."; exit $$status
+	status=$$?; wait $$clients || { cat bin/test/clients.log; echo "the tests of the client packages failed"; exit 1; }; \
+	echo "The tests of the client packages passed; see bin/test/clients.log."; exit $$status
 
 nightly: build deps ## All long suites, or those in PARTS. Takes hours, and needs root.
 	scripts/deps.sh nightly

@@ -12,16 +12,19 @@ fail() {
   exit 1
 }
 
-# run_in LANGUAGE ARG... runs one version of the example's program.
-run_in() {
+# exec_in LANGUAGE ARG... replaces the shell with one version of the example's program.
+exec_in() {
   version=$1
   shift
   case $version in
-  go) "$program" "$@" ;;
-  js) node main.mjs "$@" ;;
-  python) python3 main.py "$@" ;;
+  go) exec "$program" "$@" ;;
+  js) exec node main.mjs "$@" ;;
+  python) exec python3 -u main.py "$@" ;;
   esac
 }
+
+# run_in LANGUAGE ARG... runs it to its end.
+run_in() { (exec_in "$@"); }
 
 # run ARG... runs the program once in each language.
 run() {

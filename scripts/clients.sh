@@ -1,29 +1,33 @@
 #!/usr/bin/env bash
-# Lints, packs or tests the lock packages in clients/: clients.sh lint|pack|test [js|python]. scripts/deps.sh installs the tools.
+# Lints, packs or tests the packages in clients/: clients.sh lint|pack|test [js|python]. scripts/deps.sh installs the tools.
 # lint also checks the programs in examples/.
-# The tests install each package in a temporary directory, and run it against the server CLEAT (default bin/cleat).
+# The tests install each package in a temporary directory, and run it and the examples against the server CLEAT (default bin/cleat).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD cleat=${CLEAT:-$PWD/bin/cleat} packages=$PWD/dist/clients work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 venv=$root/bin/venv/bin
+js_programs=(examples/*/*.mjs)
+python_programs=(examples/*/*.py)
 
-can_js() { [ -x clients/js/node_modules/.bin/tsc ]; }
+can_js() { [ -x clients/js/node_modules/.bin/tsc ] && [ -x clients/js-client/node_modules/.bin/tsc ]; }
 
 can_python() { [ -e bin/venv/.cleat-requirements ]; }
 
 lint_js() (
   npm --prefix clients/js run --silent lint
+  npm --prefix clients/js-client run --silent lint
   tools=$root/clients/js/node_modules
-  "$tools/.bin/oxlint" --deny-warnings -D correctness -D suspicious examples/*/*.mjs
+  "$tools/.bin/oxlint" --deny-warnings -D correctness -D suspicious "${js_programs[@]}"
   # A copy of the examples imports the packages that scripts/deps.sh has installed and built.
   mkdir -p "$work/node_modules/@cleatkv"
   ln -s "$root/compat/js/node_modules/@nats-io" "$tools/@types" "$work/node_modules"
   ln -s "$root/clients/js" "$work/node_modules/@cleatkv/lock"
-  tar -cf - examples/*/*.mjs | tar -xf - -C "$work"
+  ln -s "$root/clients/js-client" "$work/node_modules/@cleatkv/client"
+  tar -cf - "${js_programs[@]}" | tar -xf - -C "$work"
   cd "$work"
-  "$tools/.bin/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck --module nodenext --types node examples/*/*.mjs
+  "$tools/.bin/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck --module nodenext --types node "${js_programs[@]}"
 )
 
 lint_python() (
@@ -33,18 +37,21 @@ lint_python() (
   "$venv/mypy" --cache-dir "$work/mypy"
   cd "$root"
   config=clients/python/pyproject.toml
-  "$venv/ruff" check --no-cache --config $config examples/*/*.py
-  "$venv/ruff" format --no-cache --check --config $config examples/*/*.py
-  MYPYPATH=clients/python/src "$venv/mypy" --cache-dir "$work/mypy" --config-file $config --explicit-package-bases examples/*/*.py
+  "$venv/ruff" check --no-cache --config $config "${python_programs[@]}"
+  "$venv/ruff" format --no-cache --check --config $config "${python_programs[@]}"
+  MYPYPATH=clients/python/src "$venv/mypy" --cache-dir "$work/mypy" --config-file $config --explicit-package-bases "${python_programs[@]}"
 )
 
 # Packages are built from copies, which get the license and keep build files out of the checkout.
 pack_js() (
-  mkdir -p "$work/js" "$packages"
-  cp -R LICENSE clients/js/{README.md,package.json,tsconfig.json,src} "$work/js"
-  ln -s "$root/clients/js/node_modules" "$work/js"
-  cd "$work/js"
-  npm pack --silent --pack-destination "$packages"
+  mkdir -p "$packages"
+  npm --prefix clients/js run --silent build # js-client needs its types.
+  for package in js js-client; do
+    mkdir "$work/$package"
+    cp -R LICENSE clients/$package/{README.md,package.json,tsconfig.json,src} "$work/$package"
+    ln -s "$root/clients/$package/node_modules" "$work/$package"
+    (cd "$work/$package" && npm pack --silent --pack-destination "$packages")
+  done
 )
 
 pack_python() {
@@ -53,14 +60,26 @@ pack_python() {
   "$venv/python3" -m pip wheel --quiet --no-deps --no-index --no-build-isolation --wheel-dir "$packages" "$work/python"
 }
 
+# test_js runs the tests with each supported version of the official client, and the second with the other version of Node.js.
 test_js() (
   pack_js
-  cp -R clients/js/test "$work/js-user"
-  cd "$work/js-user"
-  echo '{}' >package.json
-  npm install --silent --offline --legacy-peer-deps --no-audit "$packages"/*.tgz
-  ln -s "$root/clients/js/node_modules/@nats-io" node_modules/
-  served js node --test --test-reporter=spec ./*.test.mjs
+  modules=$root/clients/js-client/node_modules
+  for transport in @nats-io/transport-node transport-node-3.5; do
+    cd "$(mktemp -d "$work/js-user.XXXXXX")"
+    echo '{}' >package.json
+    npm install --silent --offline --legacy-peer-deps --no-audit "$packages"/*.tgz
+    mkdir node_modules/@nats-io
+    ln -s "$modules/$transport" node_modules/@nats-io/transport-node
+    core=$modules/$transport/node_modules/@nats-io/nats-core
+    [ -d "$core" ] || core=$modules/@nats-io/nats-core
+    ln -s "$core" node_modules/@nats-io/
+    cp -R "$root/clients/js/test" lock
+    cp -R "$root/clients/js-client/test" client
+    echo "clients: Node.js $(node --version) with $transport"
+    served js node --test --test-reporter=spec {lock,client}/*.test.mjs
+    PATH=$root/bin/node/bin:$PATH
+  done
+  run_examples js mjs
 )
 
 test_python() (
@@ -72,7 +91,22 @@ test_python() (
     [ -e "$stamp" ] || continue
     served py "${stamp%/*}/bin/python3" -m unittest
   done
+  export PATH=$venv:$PATH PYTHONPATH=$PWD
+  run_examples python py
+  python3 -m pytest --quiet examples/pytest
 )
+
+# run_examples LANGUAGE EXTENSION runs a copy of each example with the packages of the current directory. test/guide checks their output.
+run_examples() {
+  mkdir examples tools
+  tar -cf - -C "$root/examples" --exclude node_modules . | tar -xf - -C examples
+  ln -s "$cleat" tools/cleat
+  PATH=$PWD/tools:$PATH
+  for program in examples/*/main."$2"; do
+    echo "clients: $program"
+    "${program%/*}/run.sh" "$1"
+  done
+}
 
 # start NAME TEXT runs a server with clients/test-NAME.conf in the current directory, until it is ready and has logged TEXT.
 start() {

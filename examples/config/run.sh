@@ -3,8 +3,11 @@
 . "$(dirname "$0")/../demo.sh"
 
 cleat kv add fleet >/dev/null
-cleat kv put fleet web.timeout 30s >/dev/null
-start service "$program"
-await service 30s
-cleat kv put fleet web.timeout 5s >/dev/null
-await service 5s
+for language in $languages; do
+  cleat kv put fleet web.timeout 30s >/dev/null
+  start "$language" exec_in "$language"
+  await "$language" 30s
+  cleat kv put fleet web.timeout 5s >/dev/null
+  await "$language" 5s
+  stop "$language"
+done

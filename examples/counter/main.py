@@ -1,21 +1,15 @@
-"""Changes a counter with a plain NATS request."""
+"""Changes a counter with one request."""
 
 import asyncio
-import json
 import os
 
-import nats
+import cleatkv
 
 
 async def main() -> None:
-    servers = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")
-    nc = await nats.connect(servers)
-    message = await nc.request("$JS.API.CLEAT.INCR.stock.apples", json.dumps({"amount": -2}).encode(), timeout=5)
-    reply = json.loads(message.data)
-    if "error" in reply:
-        raise RuntimeError(reply["error"]["description"])
-    print("Python:", reply["value"])
-    await nc.close()
+    async with cleatkv.connect(os.environ.get("NATS_URL", "127.0.0.1:4222")) as client:
+        stock = await client.bucket("stock")
+        print("Python:", await stock.increment("apples", -2))
 
 
 asyncio.run(main())

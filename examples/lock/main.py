@@ -4,29 +4,23 @@ import asyncio
 import os
 import time
 
-import nats
-from cleat_lock import Lock, Transaction, lock
+import cleatkv
 
 
-def print_labels(held: Lock) -> None:
+def print_labels(held: cleatkv.Lock) -> None:
     # Nothing cancels a thread, so it checks the lock before each step.
     for _ in range(3):
         if held.held:
             time.sleep(0.1)  # one step
 
 
-async def count(tx: Transaction) -> None:
-    tx.put("shipments", str(int(await tx.get("shipments") or 0) + 1))
-
-
 async def main() -> None:
-    servers = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")
-    nc = await nats.connect(servers, max_reconnect_attempts=-1, ping_interval=1)
-    async with lock(nc, "orders", "lock.42", timeout=30, switch_servers=True) as held:
-        await asyncio.to_thread(print_labels, held)
-        await held.put("status.42", "shipped")
-        await held.update(count)
-    await nc.drain()  # only after the release
+    async with cleatkv.connect(os.environ.get("NATS_URL", "127.0.0.1:4222")) as client:
+        orders = await client.bucket("orders")
+        async with orders.lock("lock.42", timeout=30) as held:
+            await asyncio.to_thread(print_labels, held)
+            await held.put("status.42", "shipped")
+            await held.update(lambda tx: tx.add("shipments", 1))
 
 
 asyncio.run(main())

@@ -1,30 +1,29 @@
 // @ts-check
-// Pays the order in its argument exactly once, however often it is retried or started.
-import { connect } from "@nats-io/transport-node";
-import { LockError, withLock } from "@cleatkv/lock";
+// Pays the order in its argument exactly once, however often it is retried or started within 30 days.
+import { connect, LockError } from "@cleatkv/client";
+
+const days = 86_400_000;
 
 /**
- * @param {import("@cleatkv/lock").Transaction} tx
- * @param {string} id
+ * @param {import("@cleatkv/client").Bucket} bank
+ * @param {string} order
  */
-async function pay(tx, id) {
-  if (await tx.get(`payment.${id}`)) return; // An earlier attempt was stored.
-  tx.put(`payment.${id}`, "done");
-  tx.put("paid", `${Number((await tx.get("paid"))?.string() ?? 0) + 30}`);
+async function pay(bank, order) {
+  for (;;) {
+    try {
+      return await bank.update(async (tx) => {
+        if (await tx.get(`payment.${order}`)) return; // An earlier attempt was stored.
+        tx.put(`payment.${order}`, "done", { ttl: 30 * days });
+        await tx.add("paid", 30);
+      });
+    } catch (error) {
+      if (!(error instanceof LockError && ["unknown", "timeout"].includes(error.code))) throw error;
+      console.error("retrying:", error.message);
+    }
+  }
 }
 
 if (process.argv.length !== 3) throw new Error("usage: node main.mjs ORDER");
-const servers = (process.env.NATS_URL ?? "127.0.0.1:4222").split(",");
-const nc = await connect({ servers,
-  maxReconnectAttempts: -1, ignoreAuthErrorAbort: true, pingInterval: 1000, timeout: 2000 });
-for (;;) {
-  try {
-    await withLock(nc, "bank", "lock.payments", (lock) => lock.update((tx) => pay(tx, process.argv[2])), { switchServers: true });
-    break;
-  } catch (error) {
-    const retry = error instanceof LockError && (error.unknown || error.lost);
-    if (!retry) throw error;
-    console.error("retrying:", error.message);
-  }
-}
-await nc.drain();
+const client = await connect(process.env.NATS_URL ?? "127.0.0.1:4222");
+await pay(await client.bucket("bank"), process.argv[2]);
+await client.close();

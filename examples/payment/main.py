@@ -1,33 +1,31 @@
-"""Pays the order in its argument exactly once, however often it is retried or started."""
+"""Pays the order in its argument exactly once, however often it is retried or started within 30 days."""
 
 import asyncio
 import os
 import sys
+from datetime import timedelta
 
-import nats
-from cleat_lock import LockLost, OutcomeUnknown, Transaction, lock
+import cleatkv
 
 
-async def pay(tx: Transaction, id: str) -> None:
-    if await tx.get(f"payment.{id}") is not None:
-        return  # An earlier attempt was stored.
-    tx.put(f"payment.{id}", "done")
-    tx.put("paid", str(int(await tx.get("paid") or 0) + 30))
+async def pay(bank: cleatkv.Bucket, order: str) -> None:
+    async def once(tx: cleatkv.Transaction) -> None:
+        if await tx.get(f"payment.{order}") is None:  # Otherwise, an earlier attempt was stored.
+            tx.put(f"payment.{order}", "done", ttl=timedelta(days=30))
+            await tx.add("paid", 30)
+
+    while True:
+        try:
+            return await bank.update(once)
+        except (cleatkv.OutcomeUnknown, cleatkv.Timeout) as error:
+            print("retrying:", error, file=sys.stderr)
 
 
 async def main() -> None:
     if len(sys.argv) != 2:
         sys.exit("usage: python3 main.py ORDER")
-    servers = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")
-    nc = await nats.connect(servers, max_reconnect_attempts=-1, ping_interval=1)
-    while True:
-        try:
-            async with lock(nc, "bank", "lock.payments", switch_servers=True) as held:
-                await held.update(lambda tx: pay(tx, sys.argv[1]))
-            break
-        except (OutcomeUnknown, LockLost) as error:
-            print("retrying:", error, file=sys.stderr)
-    await nc.drain()
+    async with cleatkv.connect(os.environ.get("NATS_URL", "127.0.0.1:4222")) as client:
+        await pay(await client.bucket("bank"), sys.argv[1])
 
 
 asyncio.run(main())

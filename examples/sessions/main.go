@@ -3,35 +3,22 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"os"
 
+	"github.com/cleatkv/cleat/cleatkv"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-func renew(ctx context.Context, kv jetstream.KeyValue, id string) ([]byte, error) {
-	for {
-		entry, err := kv.Get(ctx, id)
-		if err != nil {
-			return nil, err // jetstream.ErrKeyNotFound if the session has ended
-		}
-		_, err = kv.Update(ctx, id, entry.Value(), entry.Revision())
-		if !errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
-			return entry.Value(), err
-		}
-	}
-}
-
 func main() {
 	ctx := context.Background()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL")))))
-	kv := must(js.KeyValue(ctx, "sessions"))
+	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
+	b := must(cleatkv.Open(ctx, js, "sessions"))
 	for _, id := range os.Args[1:] {
-		value, err := renew(ctx, kv, id)
-		fmt.Printf("Go: %s %q %v\n", id, value, err)
+		session, err := b.Touch(ctx, id) // cleatkv.ErrNotFound if the session has ended
+		fmt.Printf("Go: %s %q %v\n", id, session.Value, err)
 	}
 }
 

@@ -1,30 +1,21 @@
 // @ts-check
 // Renews the login sessions in its arguments, and never brings back one that has ended.
-import { connect } from "@nats-io/transport-node";
-import { JetStreamApiError } from "@nats-io/jetstream";
-import { Kvm } from "@nats-io/kv";
+import { connect, LockError } from "@cleatkv/client";
 
 /**
- * @param {import("@nats-io/kv").KV} kv
+ * @param {import("@cleatkv/client").Bucket} bucket
  * @param {string} id
  */
-async function renew(kv, id) {
-  for (;;) {
-    const entry = await kv.get(id);
-    // get returns the marker of an ended session, and an update at its revision would create a permanent key.
-    if (entry?.operation !== "PUT") return null;
-    try {
-      await kv.update(id, entry.value, entry.revision);
-      return entry.string();
-    } catch (error) {
-      const conflict = error instanceof JetStreamApiError && error.code === 10071;
-      if (!conflict) throw error;
-    }
+async function renew(bucket, id) {
+  try {
+    return (await bucket.touch(id))?.string() ?? null;
+  } catch (error) {
+    if (error instanceof LockError && error.code === "invalid") return null; // The cookie is not a valid key.
+    throw error;
   }
 }
 
-const servers = (process.env.NATS_URL ?? "127.0.0.1:4222").split(",");
-const nc = await connect({ servers });
-const kv = await new Kvm(nc).open("sessions");
-for (const id of process.argv.slice(2)) console.log("JavaScript:", id, await renew(kv, id));
-await nc.close();
+const client = await connect(process.env.NATS_URL ?? "127.0.0.1:4222");
+const sessions = await client.bucket("sessions");
+for (const id of process.argv.slice(2)) console.log("JavaScript:", id, await renew(sessions, id));
+await client.close();

@@ -36,6 +36,7 @@ func newWorkshop(t *testing.T) workshop {
 	must(t, err)
 	must(t, os.MkdirAll(filepath.Join(w.dir, "node_modules/@cleatkv"), 0o700))
 	for link, target := range map[string]string{"cleat_lock": "clients/python/src/cleat_lock",
+		"cleatkv": "clients/python/src/cleatkv", "node_modules/@cleatkv/client": "clients/js-client",
 		"node_modules/@cleatkv/lock": "clients/js", "node_modules/@nats-io": "clients/js/node_modules/@nats-io"} {
 		must(t, os.Symlink(filepath.Join(root, target), filepath.Join(w.dir, link)))
 	}
@@ -70,7 +71,7 @@ func createBank(t *testing.T, servers []*process.Server) (bank jetstream.KeyValu
 	js, err := jetstream.New(servers[0].Connect(t))
 	must(t, err)
 	untilDone(t, "create the bucket", func(ctx context.Context) error {
-		bank, err = js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "bank", Replicas: len(servers)})
+		bank, err = js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "bank", Replicas: len(servers), LimitMarkerTTL: time.Second})
 		return err
 	})
 	return bank
@@ -84,7 +85,7 @@ func TestTransfersOfTheManual(t *testing.T) {
 	for i, name := range []string{"pay.go", "pay.mjs", "pay.py"} {
 		command := w.program(name, fromExamples(t, "payment/main"+filepath.Ext(name)))
 		r := startRelay(t, s)
-		r.muteCommit("lock.payments")
+		r.fence.Store(new([]byte("HPUB $KV.bank.payment."))) // Only the Go version takes a lock.
 		out, err := commandAt(t, r.url, command, fmt.Sprint("order", i)).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), "retrying:") {
 			t.Fatalf("%s must retry and succeed: %v\n%s", name, err, out)

@@ -67,7 +67,6 @@ func runExample(t *testing.T, name string, section []block, defaults bool) {
 		t.Fatal(err)
 	}
 	if strings.Contains(section[0].text, " python") {
-		r.env = append(r.env, "PYTHONPATH="+r.dir)
 		r.run(block{text: "node --version && python3 --version"}) // This provides both, or skips the test.
 	}
 	for _, b := range section {

@@ -173,6 +173,7 @@ exec %[3]q "$@"
 	r.env = append(os.Environ(), "PATH="+r.bin+":"+os.Getenv("PATH"), "XDG_CONFIG_HOME="+r.dir,
 		fmt.Sprintf("NATS_URL=nats://127.0.0.1:%d", 4222+r.shift))
 	r.libraries()
+	r.env = append(r.env, "PYTHONPATH="+filepath.Join(r.dir, "python"), "PYTHONDONTWRITEBYTECODE=1")
 	return r
 }
 
@@ -230,8 +231,9 @@ func (r *reader) libraries() {
 		r.t.Fatal(err)
 	}
 	for link, dir := range map[string]string{
-		"cleatkv": "cleatkv", "internal": "internal", "cleat_lock": "clients/python/src/cleat_lock",
+		"cleatkv": "cleatkv", "internal": "internal", "python": "clients/python/src",
 		"node_modules/@nats-io": "compat/js/node_modules/@nats-io", "node_modules/@cleatkv/lock": "clients/js",
+		"node_modules/@cleatkv/client": "clients/js-client",
 	} {
 		path, err := filepath.Abs("../../" + dir)
 		if err == nil {
