@@ -40,7 +40,9 @@ class PatchedClient(Client):
     def socket(self) -> Any:
         """Return the socket, or None, as for a WebSocket."""
         writer = getattr(self._transport, "_io_writer", None)
-        return writer.get_extra_info("socket") if writer else None
+        with suppress(AttributeError, RuntimeError):  # A TLS transport has finished closing.
+            return writer.get_extra_info("socket") if writer else None
+        return None
 
     def abandon(self) -> None:
         """Close the socket, and drop all unsent bytes. The next server would store writes that have already failed."""
