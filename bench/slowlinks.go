@@ -67,6 +67,7 @@ func linksTable() table {
 		newRow("Slowest get meanwhile, ms", "links/slow", wait),
 		newRow("Reconnects meanwhile", "links/slow", reconnects),
 		newRow("Locks lost meanwhile, of 4", "links/slow", lostLocks),
+		newRow("Peak memory meanwhile, MiB", "links/slow", memory),
 		newRow(fastTransfer.title+", ms", "links/fast", wait))
 	return t
 }
@@ -95,12 +96,13 @@ func loadOverSlowLinks(t *trial) (metrics, error) {
 	}
 	n := len(slowTransfers)
 	each, gets, errs := make([]metrics, n), make([]time.Duration, n), make([]error, n)
+	t.cluster.resetPeaks()
 	var all sync.WaitGroup
 	for i, tr := range slowTransfers {
 		all.Go(func() { each[i], gets[i], errs[i] = tr.run(t.cluster, fmt.Sprint("lock.slow", i)) })
 	}
 	all.Wait()
-	worst := metrics{}
+	worst := metrics{memory: t.cluster.mib("VmHWM")}
 	for i, m := range each {
 		worst[slowdown], worst[wait] = max(worst[slowdown], m[slowdown]), max(worst[wait], milliseconds(gets[i]))
 		worst[reconnects] += m[reconnects]
