@@ -19,10 +19,7 @@ func Opaque(reply string, header, data []byte) bool {
 
 // PublishPrivate is Publish for a reply or snapshot chunk that may carry a bucket's data; see ContentPrivate.
 func (a *Account) PublishPrivate(out *Batch, to, reply string, hdr, data []byte) {
-	to, m := addressed(to, to, reply, hdr, data)
-	m.Content = ContentPrivate
-	a.broker.classify(&m) // The API does not set ClassInfo.
-	a.send(out, to, "", m)
+	a.PublishAs(out, ClassDirect, ContentPrivate, to, reply, hdr, data)
 }
 
 // Clone returns a copy of the message that stays valid, for Account.Resend.
