@@ -97,7 +97,7 @@ func (t *Transport) resolve(route, host string, l *lookup) {
 		}
 	}
 	slices.SortFunc(ips, netip.Addr.Compare)
-	ips = slices.Compact(ips)
+	ips = dialable(slices.Compact(ips))
 	l.first = cmp.Or(l.first, cmp.Or(ips...))
 	l.several = l.several || slices.ContainsFunc(ips, func(ip netip.Addr) bool { return ip != l.first })
 	var local []netip.Addr
@@ -112,6 +112,16 @@ func (t *Transport) resolve(route, host string, l *lookup) {
 			t.dial(endpoint{route, ip})
 		}
 	}
+}
+
+// dialable omits the link-local IPv6 addresses, of which systemd-resolved returns one for each interface. They come without
+// their zone, so only the name can lead there. If there is no other address, one is left to stand for that name.
+func dialable(ips []netip.Addr) []netip.Addr {
+	rest := slices.DeleteFunc(slices.Clone(ips), func(ip netip.Addr) bool { return ip.Is6() && ip.IsLinkLocalUnicast() })
+	if len(rest) == 0 && len(ips) > 0 {
+		return ips[:1]
+	}
+	return rest
 }
 
 // localOf returns the addresses that are known to belong to this host.

@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net/netip"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -70,4 +72,35 @@ func TestDialEachGivesTLSTheName(t *testing.T) {
 			t.Errorf("the server name is %q", *name.Load())
 		}
 	})
+}
+
+func TestLinkLocalAddressesAreNotTakenForServers(t *testing.T) {
+	for answer, want := range map[string]string{
+		"127.0.1.2 fe80::1 fe80::2":           "[invalid IP]", // The route as written.
+		"fe80::1 fe80::2":                     "[invalid IP]",
+		"127.0.1.2 fe80::1 127.0.1.3 fe80::2": "[127.0.1.2 127.0.1.3]",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			onNetwork := simulated()
+			a := listen(t, 1, newRecorder(), func(o *Options) {
+				onNetwork(o)
+				o.Resolve = func(context.Context, string) (ips []netip.Addr, err error) {
+					for ip := range strings.FieldsSeq(answer) {
+						ips = append(ips, netip.MustParseAddr(ip))
+					}
+					return ips, nil
+				}
+			})
+			a.DialEach([]string{"kv.test:6222"}, time.Second)
+			synctest.Wait()
+			all, resolved := a.Addresses("kv.test:6222")
+			var ips []netip.Addr
+			for _, address := range all {
+				ips = append(ips, address.IP)
+			}
+			if got := fmt.Sprint(ips); got != want || !resolved {
+				t.Errorf("%s: addresses %s, want %s; resolved: %t", answer, got, want, resolved)
+			}
+		})
+	}
 }
