@@ -46,6 +46,7 @@ import (
 // A server is not taken for hung while a large message is in transit, and a silent address delays a reconnect by only a
 // fraction of a second. Both need Failover's dialer, which wraps one that an earlier option has set, and may call it
 // concurrently. A later [nats.SetCustomDialer] gives up both. A later [nats.ConnectHandler] postpones them until [Open].
+// With [nats.CustomReconnectDelay], the servers are tried one at a time once all of them have failed.
 func Failover() nats.Option {
 	return func(o *nats.Options) error {
 		o.PingInterval, o.MaxPingsOut = time.Second, 2

@@ -140,3 +140,46 @@ func TestReconnectsPauseAndGiveUpAsWithoutTheDialer(t *testing.T) {
 		})
 	}
 }
+
+func TestCustomReconnectDelayMayUseTheConnection(t *testing.T) {
+	for _, s := range []server{refusing, denying, dropping} {
+		for _, option := range []nats.Option{Install, prepare} {
+			bubble(t, func(t *testing.T) {
+				n, reconnected := newNetwork(t), make(chan time.Time, 1)
+				var nc *nats.Conn
+				var attempts []int
+				delay := func(attempt int) time.Duration {
+					if !nc.IsReconnecting() { // It takes the connection's lock.
+						t.Error("the connection is not reconnecting")
+					}
+					attempts = append(attempts, attempt)
+					if attempt == 3 {
+						n.set(healthy, healthy, healthy)
+					}
+					return time.Minute
+				}
+				nc = must(n.connect(t, n.urls(3), nats.CustomReconnectDelay(delay),
+					nats.ReconnectHandler(func(*nats.Conn) { reconnected <- time.Now() }), option))
+				synctest.Wait()
+				must(nc.RTT())
+				for range 2 {
+					attempts = nil
+					n.set(s, s, s)
+					began := time.Now()
+					n.peer().Close()
+					if took := (<-reconnected).Sub(began); took < 3*time.Minute || took > 4*time.Minute || !slices.Equal(attempts, []int{1, 2, 3}) {
+						t.Errorf("%+v: reconnected after %s and the attempts %v", s, took, attempts)
+					}
+					synctest.Wait() // nats.go flushes after it has reconnected.
+				}
+				n.set(healthy, dropping, dropping)
+				began := time.Now()
+				n.peer().Close()
+				if took := (<-reconnected).Sub(began); took > time.Second {
+					t.Errorf("%+v: silent servers delayed the reconnect by %s", s, took)
+				}
+				synctest.Wait()
+			})
+		}
+	}
+}

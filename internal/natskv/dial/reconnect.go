@@ -11,12 +11,15 @@ import (
 
 // outage is the state of a connection's search for a server. A pass gives each URL one turn, and ends with a pause.
 type outage struct {
-	current string   // the host that nats.go dialed last
-	tried   []string // the hosts that have had their turn in this pass, oldest first
-	hurried []string // the hosts that have had a short turn in this outage
-	passes  int
+	current string    // the host that nats.go dialed last
+	tried   []string  // the hosts that have had their turn in this pass, oldest first
+	hurried []string  // the hosts that have had a short turn in this outage
 	failed  []*choice // results of a lost race that nats.go has yet to count and report
 	chosen  *choice   // the result of the next Dial
+
+	// yielded is set after the first pass if the user has a CustomReconnectDelay. nats.go then chooses the servers itself,
+	// because only then does it call that handler, which may use the connection, without the connection's lock.
+	yielded bool
 }
 
 // choice is the result of dialing a host.
@@ -55,6 +58,9 @@ func (d *dialer) advance(o *outage, pool []nats.Server) (*nats.Server, time.Dura
 		*o = outage{tried: []string{o.current}}
 	}
 	o.chosen = nil
+	if o.yielded {
+		return nil, 0
+	}
 	o.failed = slices.DeleteFunc(o.failed, func(c *choice) bool { return index(c.host) < 0 })
 	o.tried = slices.DeleteFunc(o.tried, func(host string) bool { return index(host) < 0 })
 	if len(o.failed) == 0 {
@@ -64,11 +70,17 @@ func (d *dialer) advance(o *outage, pool []nats.Server) (*nats.Server, time.Dura
 				fresh = append(fresh, s.URL.Host)
 			}
 		}
+		if len(fresh) > 0 {
+			d.raceHosts(o, fresh, d.options.TLSHandshakeFirst || pool[0].URL.Scheme == "ws" || pool[0].URL.Scheme == "wss")
+		}
+		if o.chosen == nil && d.options.CustomReconnectDelayCB != nil {
+			o.yielded = true
+			return nil, 0
+		}
 		if len(fresh) == 0 { // Nothing may wait here, under the connection's lock. The last host at least was not silent.
 			o.tried = o.tried[len(o.tried)-1:]
-			return &pool[index(o.tried[0])], d.pause(o)
+			return &pool[index(o.tried[0])], d.pause()
 		}
-		d.raceHosts(o, fresh, d.options.TLSHandshakeFirst || pool[0].URL.Scheme == "ws" || pool[0].URL.Scheme == "wss")
 	}
 	if o.chosen != nil {
 		return &pool[index(o.chosen.host)], 0
@@ -78,7 +90,7 @@ func (d *dialer) advance(o *outage, pool []nats.Server) (*nats.Server, time.Dura
 		return &pool[index(o.chosen.host)], 0
 	}
 	o.tried = nil
-	return &pool[index(o.chosen.host)], d.pause(o)
+	return &pool[index(o.chosen.host)], d.pause()
 }
 
 // raceHosts sets o.chosen or o.failed.
@@ -118,13 +130,9 @@ func (d *dialer) raceHosts(o *outage, fresh []string, clientFirst bool) {
 	}
 }
 
-// pause ends a pass, and returns the time that nats.go would wait after it.
-func (d *dialer) pause(o *outage) time.Duration {
-	o.passes++
+// pause returns the time that nats.go would wait after a pass.
+func (d *dialer) pause() time.Duration {
 	options := d.options
-	if options.CustomReconnectDelayCB != nil {
-		return options.CustomReconnectDelayCB(o.passes)
-	}
 	jitter := options.ReconnectJitter
 	if options.Secure || options.TLSConfig != nil {
 		jitter = options.ReconnectJitterTLS
@@ -138,6 +146,10 @@ func (d *dialer) takeChoice(host string) *choice {
 	defer d.mu.Unlock()
 	c := d.mu.chosen
 	d.mu.current = host
+	if i := slices.IndexFunc(d.mu.failed, func(c *choice) bool { return c.host == host }); i >= 0 && d.mu.yielded {
+		c = d.mu.failed[i]
+		d.mu.failed = slices.Delete(d.mu.failed, i, i+1)
+	}
 	if c == nil || c.host != host {
 		return nil
 	}
