@@ -14,9 +14,6 @@ import (
 // batches and acknowledgement by flow control; 5 is copies by named consumers, and the evacuation of servers.
 const Level = 5
 
-// LevelBefore is that of versions before atomic batches, and so of a cluster with a server of such a version.
-const LevelBefore = 1
-
 // LevelOfConsumers is what a server has to have for consumers whose flow control acknowledges.
 const LevelOfConsumers = 4
 

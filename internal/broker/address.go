@@ -14,7 +14,7 @@ import (
 // No subject has a space in it, so code that keeps an address, or hands it on, need not know that it is one: Publish,
 // Deliver and Interest take it as they take a subject.
 
-// KnowsAddresses is the name under which servers tell each other that they do. One that does not is sent subjects.
+// KnowsAddresses is announced in the handshake, because the previous release tests it before it sends addresses.
 const KnowsAddresses = "addresses"
 
 // Reach says who gets what is sent to an address.
@@ -38,7 +38,7 @@ func ReachUser(name string) Reach { return Reach(reachUser + name) }
 
 func (r Reach) shared() bool { return strings.HasPrefix(string(r), reachShared) }
 
-// Unshared returns the reach in a form that older servers understand.
+// Unshared returns the reach without its mark as a shared one.
 func (r Reach) Unshared() Reach { return Reach(strings.TrimPrefix(string(r), reachShared)) }
 
 // Address marks a subject with who may get what is sent to it.

@@ -138,5 +138,5 @@ func (p checkedServers) Peer(server uint64) consistency.Peer {
 	if !g.Up {
 		return consistency.Peer{}
 	}
-	return consistency.Peer{Since: g.Since, ChecksMeta: g.MetaFormat == meta.FormatBase, Positions: g.Standings}
+	return consistency.Peer{Since: g.Since, Positions: g.Standings}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/placer"
 )
@@ -36,7 +37,7 @@ func (c *Cluster) CreateStreamAs(account string, by Requester, cfg *api.StreamCo
 	c.createStream(account, by, cfg, l, 0, done)
 }
 
-// ReplaceStream is CreateStream, but atomically deletes old, which has the same name. It needs meta.FormatHistories.
+// ReplaceStream is CreateStream, but atomically deletes old, which has the same name.
 func (c *Cluster) ReplaceStream(old *Stream, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
 	c.createStream(old.Account(), Requester{}, cfg, l, old.Assignment().Group, done)
 }
@@ -57,7 +58,7 @@ func (c *Cluster) createStream(account string, by Requester, cfg *api.StreamConf
 			return
 		}
 		command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers,
-			Seed: incarnationSeed(c.Peers), Replaces: replaces, Copier: c.copier(by, cfg)})
+			Seed: host.RandomID(), Replaces: replaces, Copier: c.copier(by, cfg)})
 		c.change(account, command, func(s *Stream, r *meta.Result, err error) {
 			created := r != nil && r.Created
 			if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.IsUp(id) }); created && i >= 0 {
@@ -74,8 +75,8 @@ func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Lim
 }
 
 // UpdateStreamIf is UpdateStream for a configuration that has inherited the expected settings. It fails with
-// meta.ErrSettingsChanged if the stream no longer has them. Before meta.FormatSettings, it ignores the condition.
-// base, if not nil, is the same condition for the whole configuration, from meta.FormatConditions on.
+// meta.ErrSettingsChanged if the stream no longer has them. base, if not nil, is the same condition for the whole
+// configuration.
 func (c *Cluster) UpdateStreamIf(account string, by Requester, cfg *api.StreamConfig, expected *api.Settings, base *api.StreamConfig, l meta.Limits, done func(*Stream, error)) {
 	if cfg.Replicas > 1 && !c.Clustered() {
 		done(nil, api.ErrReplicasNotSupported)
@@ -96,16 +97,7 @@ func (c *Cluster) UpdateStreamIf(account string, by Requester, cfg *api.StreamCo
 		u.Keep = s.leaderMember()
 		c.placer.Rearrange(u, a, full.ids())
 	}
-	if c.Understands(meta.FormatSettings) {
-		u.Expected = expected
-	}
-	if c.Understands(meta.FormatConditions) {
-		u.Base = base
-	}
-	if c.Understands(meta.FormatEvents) {
-		u.Editor = by.Editor
-	}
-	u.Copier = c.copier(by, cfg)
+	u.Expected, u.Base, u.Editor, u.Copier = expected, base, by.Editor, c.copier(by, cfg)
 	command := meta.Encode(meta.KindUpdateStream, u)
 	c.change(account, command, func(s *Stream, _ *meta.Result, err error) {
 		if errors.Is(err, api.ErrNoPeers) {

@@ -236,12 +236,7 @@ func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
 // replica. Proposers check the format too, to choose an older command or to give a better error.
 func (s *Stream) formatHas(kind stream.Kind) bool {
 	format := kind.Format()
-	if format <= meta.FormatBase || s.c.Understands(format) || format <= s.c.Identity().Format {
-		return true
-	}
-	// Below meta.FormatIdentity the format can fall again, and the leases that a bucket has by then must still end.
-	m := s.Machine()
-	return format == meta.FormatLeases && m != nil && m.LeasesOn()
+	return format <= max(meta.FormatMin, s.c.Identity().Format) || s.c.Understands(format)
 }
 
 // publishPaced proposes a command once the account's limit on in-flight bytes allows it; see quota.Account.Enter.

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -151,10 +150,6 @@ func (s *Stream) Expired(m *stream.Stream, msg *storage.Message) bool {
 // ExpireKey removes the newest message that matches a filter if it has expired, and calls done once the local replica
 // can be read. Unlike ReadIndex, it does not wait until all other expired messages are removed.
 func (s *Stream) ExpireKey(filter string, done func(error)) {
-	if !s.c.Understands(meta.FormatLogTime) {
-		s.expire(expiryRead{done: done})
-		return
-	}
 	s.drain(func() error {
 		for {
 			if n, _, err := s.commitExpiry(stream.EncodeExpireNewest(filter), 1); err != nil || n < stream.ExpireMax {
@@ -263,13 +258,10 @@ func (s *Stream) expireFor(length time.Duration, reads []expiryRead) error {
 // expireSteps commits the expiry commands of one round trip, and reports whether expired messages may be left.
 func (s *Stream) expireSteps() (more bool, err error) {
 	e := &s.expiry
-	steps, limit, command := 1, uint64(stream.ExpireMax), stream.EncodeExpire()
-	if s.c.Understands(meta.FormatSteps) {
-		steps = max(s.expiryStepsThatFit(int(e.steps.Swap(0))), 1)
-		pace := 2 * e.written.Load() / uint64(steps) // A write can expire twice: as a value and as a marker.
-		limit = min(stream.StepSizesOf(s.Config()).Expiries+pace, stream.ExpireMax)
-		command = stream.EncodeExpireSome(limit)
-	}
+	steps := max(s.expiryStepsThatFit(int(e.steps.Swap(0))), 1)
+	pace := 2 * e.written.Load() / uint64(steps) // A write can expire twice: as a value and as a marker.
+	limit := min(stream.StepSizesOf(s.Config()).Expiries+pace, stream.ExpireMax)
+	command := stream.EncodeExpireSome(limit)
 	before, bytesBefore, began := s.lastSeq(), s.writtenBytes(), time.Now()
 	n, large, err := s.commitExpiry(command, steps)
 	if s.Config().SubjectDeleteMarkerTTL > 0 {

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -48,7 +47,7 @@ func newFullDisks(p *peers.Peers) *fullDisks {
 	return f
 }
 
-// has reports whether a peer's disk is full. Older releases do not report a full disk and are assumed to have space.
+// has reports whether a peer's disk is full.
 func (f *fullDisks) has(server uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -97,9 +96,7 @@ func (c *Cluster) checkFullDisk(now time.Time) {
 		return
 	}
 	for _, server := range c.PeerIDs() {
-		if c.Told(server, reportsFullDisk) != nil {
-			c.SendBytes(server, peer.LaneRaft, peer.KindDiskFull, nil)
-		}
+		c.SendBytes(server, peer.LaneRaft, peer.KindDiskFull, nil)
 	}
 	if shed {
 		c.shedLeadership()
@@ -142,7 +139,7 @@ func (g *group) votersWithSpace(st *replica.Status) []uint64 {
 // followersAreFull reports whether every majority includes a follower with a full disk. A leader with a larger disk must
 // then refuse writes, or they would take the space that those followers need to free anything.
 func (g *group) followersAreFull(r *replica.Replica) bool {
-	if !g.c.full.peers.Load() || !g.c.Understands(meta.FormatRemovalBytes) {
+	if !g.c.full.peers.Load() {
 		return false
 	}
 	st, full := r.Status(), 0

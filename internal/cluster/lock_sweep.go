@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
@@ -11,7 +10,7 @@ func (s *Stream) sweepLocks() {
 	now := s.LogTime() // Fixed, so that a busy bucket is swept in batches.
 	due := func() bool {
 		m := s.Machine()
-		return m != nil && s.leads() && m.NeedsLockSweep(now) && s.c.Understands(meta.FormatSafeLocks)
+		return m != nil && s.leads() && m.NeedsLockSweep(now)
 	}
 	if !due() || !s.markers.sweeping.CompareAndSwap(false, true) {
 		return

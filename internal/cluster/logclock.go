@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -127,7 +126,7 @@ func (s *Stream) recordLogTime() {
 	if rec != nil && !stale && !s.clock.unrecorded.Load() {
 		return
 	}
-	if !s.c.Understands(meta.FormatLogTime) || !s.expiry.recording.CompareAndSwap(false, true) {
+	if !s.expiry.recording.CompareAndSwap(false, true) {
 		return
 	}
 	s.ProposeIn(term, stream.EncodeLogTime(offset), WaiterFunc(func(any, error) { s.expiry.recording.Store(false) }))

@@ -47,9 +47,6 @@ func (rp *repairer) advanceLogOnly(s *Stream, j *repairJob) {
 	s.shard.Call(r.Compact)
 	if j.rebuilding == nil || !j.rebuilding.received.Load() {
 		rp.requestSnapshot(s, j, r)
-		if j.rebuilding == nil && s.stateIsGone(j.id) && rp.opener.isCurrent() && !rp.peers.Understands(meta.FormatRefound) { // Otherwise strandedWatch handles it.
-			rp.markLost(s, j.id, errStateGone)
-		}
 	}
 }
 
@@ -60,16 +57,6 @@ func (s *Stream) runLogOnly(id uint64) (*replica.Replica, error) {
 	}
 	err := s.start(replica.Config{ID: id, LogOnly: true, NoAppends: isDisplaced(s.health.get())})
 	return s.rep.Load(), err
-}
-
-var errStateGone = fmt.Errorf("%w: the stream is stored in memory, and no other replica has its state", replica.ErrLost)
-
-// stateIsGone reports whether a stream is kept in memory and none of its other replicas has the state.
-func (s *Stream) stateIsGone(self uint64) bool {
-	a := s.Assignment()
-	return storeOf(&a.Config) == storeMemory && !slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool {
-		return r.ID != self && !s.stateless.has(r.ID) && !slices.Contains(a.Lost, r.ID)
-	})
 }
 
 // replayFromGenesis rebuilds a replica's state by replaying its log, if the log reaches back to the creation of the

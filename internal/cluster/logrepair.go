@@ -194,12 +194,12 @@ func (rp *repairer) replace(s *Stream, j *repairJob) {
 	case j.state == repair.Suspect && time.Since(j.since) < repairFor:
 	case s.c.restoredDisk.pending.Load() != nil && !rp.opener.isCurrent(): // The new replica would be treated as restored too.
 	case !inMemory && time.Since(j.led) > replaceRetry: // Replacement needs a majority.
-	case inMemory && !rp.opener.isCurrent(): // The cluster's format is not known yet.
+	case inMemory && !rp.opener.isCurrent(): // The assignment may be outdated.
 	case inMemory && j.state == repair.Suspect: // A reported replica counts as gone, so its log repair must stop first.
 		rp.markLost(s, j.id, fmt.Errorf("%w: its log was not repaired in time: %v", replica.ErrLost, s.health.get().Cause))
 	default:
 		kind := meta.KindReplicaLost
-		if inMemory && rp.peers.Understands(meta.FormatRefound) {
+		if inMemory {
 			kind = meta.KindMemoryLost
 		}
 		j.requested = time.Now()

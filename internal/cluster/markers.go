@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/loop"
@@ -77,7 +76,7 @@ func (s *Stream) markerStep(step func(*stream.Stream) error) error {
 func (s *Stream) compactMarkers(now time.Time) {
 	age, m := s.Config().CompactAfter(), s.Machine()
 	if age == 0 || m == nil || now.Sub(s.markers.passed) < min(age/compactPasses, compactEveryMax) || !s.leads() ||
-		!s.c.Understands(meta.FormatCompaction) || !s.markers.compacting.CompareAndSwap(false, true) {
+		!s.markers.compacting.CompareAndSwap(false, true) {
 		return
 	}
 	s.markers.passed = now

@@ -123,8 +123,6 @@ func (s *Stream) CancelMove(done func(error)) {
 			done(api.ErrStreamNotFound)
 		case !a.Moving():
 			done(api.ErrMoveNotInProgress)
-		case !s.c.Understands(meta.FormatCancel):
-			done(api.ErrRequiredAPILevel)
 		default:
 			s.c.ProposeMeta(meta.Encode(meta.KindCancelPlan, &meta.CancelPlan{
 				Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Plan.Epoch, Asked: true,

@@ -7,19 +7,10 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/wal"
 )
-
-// incarnationSeed returns the random part of a new stream's id, or 0 if some server is too old to support random ids.
-func incarnationSeed(p *peers.Peers) uint64 {
-	if !p.Understands(meta.FormatIncarnations) {
-		return 0
-	}
-	return host.RandomID()
-}
 
 // identityOf returns the identity that a replica's stored data must match.
 func identityOf(a *meta.Stream, member uint64) stream.Identity {
@@ -75,7 +66,7 @@ func (rc *reconciler) quarantineOrphans() {
 
 var errMetaRewritten = fmt.Errorf("%w: an older build has rewritten the ids of its streams", replica.ErrLost)
 
-// rewritten reports whether a build from before meta.FormatIncarnations has replayed the meta group's log, which is
+// rewritten reports whether a build below format 7 has replayed the meta group's log, which is
 // possible if the directory was not yet marked (see MarkFormat). Such a build drops the random part of each stream's
 // group id, so the stream would be served empty while its data is stored under the full id.
 func rewritten(m *meta.Machine, logs []wal.GroupID) bool {

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -202,33 +201,19 @@ func TestFullDiskEndsALeaseWithoutItsUndoValues(t *testing.T) {
 	})
 }
 
-// Older servers know neither the reports nor stream.KindUndoBudget.
-func TestRemovalsAreChargedOnlyWithTheirFormat(t *testing.T) {
+func TestOneFullFollowerLimitsNoRemoval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := prepareTrio(t, 3)
 		disk := &fillable{FS: c.fs[2]}
-		c.fs[2], c.more = disk, holdFormat
+		c.fs[2] = disk
 		c.startAll()
-		s := c.servers[0]
-		for _, format := range []int{meta.FormatRemovalBytes - 1, meta.FormatRemovalBytes} {
-			for _, known := range s.Meta().Servers() {
-				raised := *known
-				raised.Format = format
-				insist(t, "raise", func(done func(error)) {
-					s.ProposeMeta(meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: raised}), meta.Outcome(done))
-				})
-			}
-			time.Sleep(time.Second)
-			if !disk.full.Load() {
-				cfg := bucket("b", 3, api.FileStorage)
-				cfg.Metadata = map[string]string{api.MetadataRetain: "1h"}
-				create(t, s, cfg)
-				disk.full.Store(true)
-			}
-			time.Sleep(5 * time.Second)
-			if scarce := s.upkeep.removals.Scarce(); scarce != (format == meta.FormatRemovalBytes) {
-				t.Errorf("at format %d, a peer's lack of space is known: %t", format, scarce)
-			}
+		s, cfg := c.servers[0], bucket("b", 3, api.FileStorage)
+		cfg.Metadata = map[string]string{api.MetadataRetain: "1h"}
+		create(t, s, cfg)
+		disk.full.Store(true)
+		time.Sleep(5 * time.Second)
+		if !s.upkeep.removals.Scarce() {
+			t.Error("a peer's lack of space is not known")
 		}
 		if room := s.upkeep.removals.Left(waitStream(t, s, "KV_b").diskQuorum()); room != quota.Ample {
 			t.Errorf("one full follower limits removals to %+v", room)

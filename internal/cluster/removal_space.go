@@ -3,7 +3,6 @@ package cluster
 import (
 	"time"
 
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 )
@@ -11,9 +10,6 @@ import (
 // measureRemovalRoom measures this server's room, and reports it to the peers unless it is ample.
 func (u *upkeep) measureRemovalRoom(now time.Time) {
 	c := u.c
-	if !c.Understands(meta.FormatRemovalBytes) {
-		return
-	}
 	report := u.removals.Measure(c.ServerID(), func() quota.RemovalRoom {
 		return u.room.MeasureRemovalRoom(u.removable.Load(), u.reclaiming.Load())
 	}, now)

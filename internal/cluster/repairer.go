@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
@@ -185,7 +184,7 @@ func (rp *repairer) staysVoter(s *Stream, err error) bool {
 	var log *wal.DamageError
 	var engine *storage.CorruptError
 	a := s.Assignment()
-	even := len(a.Replicas) == 2 || rp.peers.Understands(meta.FormatRefound) && mayBeEven(a)
+	even := len(a.Replicas) == 2 || mayBeEven(a)
 	st, ok := rp.host.Log.State(s.id)
 	return ok && st.Damage == nil && (storeOf(s.Config()) != storeMemory || even) &&
 		!errors.Is(err, replica.ErrLost) && !errors.As(err, &log) &&

@@ -91,7 +91,7 @@ func (rd *restoredDisk) replace(t host.Timeline) error {
 // disk. It is zero as long as the current server start cannot be saved in the timeline file.
 func (rd *restoredDisk) Progress() host.Progress {
 	c := rd.c
-	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
+	enabled := c.Meta().Server(c.ServerID()) != nil
 	rd.mu.Lock()
 	defer rd.mu.Unlock()
 	if enabled && !rd.recorded && !rd.stopping {

@@ -348,7 +348,7 @@ func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
 			// The record is made while n0 is away, so that its data is not quarantined first.
 			insist(t, "create", func(done func(error)) {
 				s := c.servers[1]
-				command := &meta.CreateStream{Account: "$G", Config: old.Config, Servers: []uint64{old.Replicas[0].Server}, Seed: incarnationSeed(s.Peers)}
+				command := &meta.CreateStream{Account: "$G", Config: old.Config, Servers: []uint64{old.Replicas[0].Server}, Seed: host.RandomID()}
 				s.ProposeMeta(meta.Encode(meta.KindCreateStream, command), meta.Outcome(done))
 			})
 			c.start(0)

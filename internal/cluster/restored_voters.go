@@ -31,7 +31,7 @@ func (rp *repairer) resumeRestored(s *Stream) {
 		if st.Applied >= st.Committed && a.Outdated(slices.Concat(st.Conf.GetVoters(), st.Conf.GetVotersOutgoing())) {
 			rp.continueAlone(s, r.ID(), st.Applied)
 		}
-	case v != nil && rp.peers.Understands(meta.FormatBase) && a.Deadlock(v.fresh()) == r.ID():
+	case v != nil && a.Deadlock(v.fresh()) == r.ID():
 		clear(v.reports) // Propose again only after new reports have arrived.
 		s.logger().Warn("Restored disks predate the stream or a change of its replicas; resuming from the most recent replica", "replica", r.ID())
 		reform := &meta.Reform{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch, Source: r.ID()}

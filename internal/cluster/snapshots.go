@@ -162,12 +162,8 @@ func (s *snapshots) forget(g wal.GroupID) {
 // transmit sends one state and waits for the receiver's word.
 func (s *snapshots) transmit(g *group, r *replica.Replica, to uint64, m *pb.Message, wanted func() error) (transfer.Sent, error) {
 	hold := newSnapshotHold(s, g, r, m.GetTo())
-	var space int64
-	if s.peers.Told(to, takesSizedOffers) != nil {
-		space = g.diskBytes()
-	}
 	sent, err := s.transfers.Send(transfer.State{
-		ID: rand.Uint64(), To: to, Label: label(g.id, m.GetTo()), Space: space,
+		ID: rand.Uint64(), To: to, Label: label(g.id, m.GetTo()), Space: g.diskBytes(),
 		Wanted: func() error {
 			if known := s.host.Meta().Server(to); known != nil && known.Removed && !s.peers.Responsive(to) {
 				return errors.New("the snapshot's recipient was removed from the cluster and does not respond") // The transfer would block those to other servers.

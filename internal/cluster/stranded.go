@@ -38,7 +38,7 @@ type poll struct {
 }
 
 type pollAnswer struct {
-	view *replica.View // nil if the server was not asked for a view; see checkByCount
+	view *replica.View
 	at   time.Time
 }
 
@@ -60,10 +60,6 @@ func (w *strandedWatch) check(s *Stream, now time.Time) {
 		w.polls[s.id] = p
 	}
 	question := &repairFrame{Group: a.Group, Member: self.ID}
-	if !w.peers.Understands(meta.FormatRefound) {
-		w.checkByCount(s, p, question, now)
-		return
-	}
 	census, asked := w.census(a, p, now)
 	latest, outlook := census.Latest(), a.Outlook(census)
 	if outlook == meta.Viable || latest.Index != p.latest {
@@ -158,47 +154,10 @@ func (w *strandedWatch) record(s *Stream, f *repairFrame) {
 		w.forget(s)
 	case f.Poll != nil && f.Poll.Epoch == p.epoch:
 		p.answers[f.Member] = pollAnswer{&f.Poll.View, time.Now()}
-	case !w.peers.Understands(meta.FormatRefound):
-		p.answers[f.Member] = pollAnswer{at: time.Now()}
 	}
 }
 
 func (w *strandedWatch) forget(s *Stream) {
 	delete(w.polls, s.id)
 	s.leaderless.Store(nil)
-}
-
-// checkByCount decides whether to reset an in-memory stream that has lost its quorum. It is the fallback for clusters
-// with older servers, which do not report their Raft configuration. It decides from the number of lost replicas
-// instead; see meta.Machine.Stranded. The stream is reset only after every remaining member has reported, for a period
-// of strandedAfter, that it is not the leader.
-func (w *strandedWatch) checkByCount(s *Stream, p *poll, question *repairFrame, now time.Time) {
-	a, m := s.Assignment(), w.registry.host.Meta()
-	var lost uint64
-	if h := s.health.get(); h.State.NeedsLog() {
-		lost = h.Replica
-	}
-	if a.Plan == nil || m.Stranded(a, lost, w.peers.IsUp) == nil {
-		w.forget(s)
-		return
-	}
-	for _, r := range a.Members() {
-		if on, _ := a.On(r.Server); on != r || r.ID == question.Member || m.Departed(r.Server, w.peers.IsUp) {
-			continue
-		}
-		question.send(w.peers, r.Server)
-		if now.Sub(p.answers[r.ID].at) > answerTTL {
-			p.since = now
-		}
-	}
-	if now.Sub(p.since) < strandedAfter {
-		return
-	}
-	w.registry.ReadMeta(func(err error) {
-		if m := w.registry.host.Meta(); err == nil && m.Stream(s.key) == a {
-			for _, report := range m.Stranded(a, lost, w.peers.IsUp) {
-				w.registry.ProposeMeta(meta.Encode(meta.KindReplicaLost, report), WaiterFunc(func(any, error) {}))
-			}
-		}
-	})
 }

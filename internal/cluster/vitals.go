@@ -65,8 +65,6 @@ func newVitals(h *host.Host, p *peers.Peers) *vitals {
 	return v
 }
 
-func (v *vitals) supportedBy(server uint64) bool { return v.peers.Told(server, reportsVitals) != nil }
-
 func (v *vitals) send(server uint64, frame ...byte) {
 	v.peers.SendBytes(server, peer.LaneRaft, peer.KindVitals, frame)
 }
@@ -83,7 +81,7 @@ func (v *vitals) update(o progress.Observation, marks map[uint64][]byte) *progre
 	for _, s := range v.host.Meta().Servers() {
 		if t := traffic[s.ID]; s.ID != self {
 			o.Peers = append(o.Peers, progress.Peer{
-				Server: s.ID, Responsive: v.peers.Responsive(s.ID), Reports: v.supportedBy(s.ID), Full: t.Pending >= backlogFrom,
+				Server: s.ID, Responsive: v.peers.Responsive(s.ID), Full: t.Pending >= backlogFrom,
 			})
 		}
 	}
@@ -98,9 +96,6 @@ func (v *vitals) update(o progress.Observation, marks map[uint64][]byte) *progre
 	}
 	ping := view.Own.Append(binary.LittleEndian.AppendUint64([]byte{vitalsPing}, uint64(now.Sub(v.epoch))))
 	for _, p := range o.Peers {
-		if !p.Reports {
-			continue
-		}
 		v.send(p.Server, ping...)
 		if m := marks[p.Server]; m != nil {
 			v.send(p.Server, append([]byte{vitalsMarks}, m...)...)
@@ -194,12 +189,9 @@ func (v *vitals) finishProbe(err error) {
 }
 
 // justSynced reports whether a server has just completed an fsync on request. If not, it requests one, so that a later
-// call can succeed. A server of an older release cannot be asked, and only has to be responsive.
+// call can succeed.
 func (v *vitals) justSynced(server uint64) bool {
 	self := server == v.host.ServerID()
-	if !self && !v.supportedBy(server) {
-		return v.peers.Responsive(server)
-	}
 	v.mu.Lock()
 	now := time.Now()
 	proven, ask := now.Sub(v.proven[server]) < proofFor, now.Sub(v.asked[server]) >= proofFor/2

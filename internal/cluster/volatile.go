@@ -38,7 +38,7 @@ func mayBeEven(a *meta.Stream) bool {
 // configureLog lets the log use the rows of the directory's format, and fits the logs of memory streams into the memory
 // that the streams leave. Those logs give way to stored data, so they cause no refusal under max_mem.
 func (u *upkeep) configureLog() {
-	if u.c.Identity().Format >= meta.FormatLossRows {
+	if u.c.Identity().Format >= meta.FormatIdentity {
 		u.c.Log.AllowLossRows()
 	}
 	limit := max(volatileBytesMin, u.room.MemoryRoom())

@@ -1,65 +1,47 @@
 package cluster
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// A server of an older format would ignore the step, and its retention window would diverge.
-func TestWindowStepWaitsForItsFormat(t *testing.T) {
-	testWaitsForFormat(t, meta.FormatShortSteps, (*stream.Stream).NeedsWindowStep)
-}
+// unconfigured keeps the leaders from configuring their streams.
+type unconfigured struct{ deaf }
 
-func TestKeyEndWaitsForItsFormat(t *testing.T) {
-	testWaitsForFormat(t, meta.FormatKeyEnd, func(m *stream.Stream) bool { return m.KeyEndFrom() == 0 })
-}
+func (unconfigured) StreamStarted(s *Stream) { s.configuring.Store(true) }
 
-func TestStepBytesWaitForTheirFormat(t *testing.T) {
-	testWaitsForFormat(t, meta.FormatRemovalBytes, (*stream.Stream).NeedsStepBytes)
-}
-
-// testWaitsForFormat checks that old and new buckets get a rule with its format, and not before.
-func testWaitsForFormat(t *testing.T, format int, lacksRule func(*stream.Stream) bool) {
+// A bucket that an earlier release has configured gets the newer rules without an edit.
+func TestOldBucketGetsNewerRules(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := prepareTrio(t, 3)
-		c.more = holdFormat
+		c.more = func(o *Options) { o.Hooks = unconfigured{} }
 		c.startAll()
-		s := c.servers[0]
-		raise := func(format int) {
-			for _, known := range s.Meta().Servers() {
-				raised := *known
-				raised.Format = format
-				insist(t, "raise", func(done func(error)) {
-					s.ProposeMeta(meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: raised}), meta.Outcome(done))
-				})
-			}
-			time.Sleep(time.Second)
+		cfg := bucket("old", 3, api.FileStorage)
+		cfg.Metadata = map[string]string{api.MetadataRetain: "1h"}
+		c.servers[0].CreateStream("$G", cfg, noLimits, func(*Stream, bool, error) {})
+		var leader *Stream
+		eventually(t, "a leader", func() bool {
+			return slices.ContainsFunc(c.servers, func(s *Cluster) bool {
+				leader = s.Stream("$G", "KV_old")
+				return leader != nil && leader.IsLeader()
+			})
+		})
+		a := leader.Assignment()
+		old := &stream.Configure{Config: a.Config, Revision: a.Revision, Created: a.Created, Incarnation: a.Incarnation(), Retains: true, Links: true}
+		if err := leader.rep.Load().Propose(stream.EncodeConfigure(old), WaiterFunc(func(any, error) {})); err != nil {
+			t.Fatal(err)
 		}
-		add := func(name string) {
-			cfg := bucket(name, 3, api.FileStorage)
-			cfg.Metadata = map[string]string{api.MetadataRetain: "1h"}
-			create(t, s, cfg)
-		}
-		expect := func(name string, lacks bool) {
-			t.Helper()
-			time.Sleep(time.Minute)
-			for _, server := range c.servers {
-				if got := lacksRule(waitStream(t, server, name).Machine()); got != lacks {
-					t.Fatalf("%s on %s lacks the rule: %t, want %t", name, server.ServerName(), got, lacks)
-				}
+		time.Sleep(time.Minute)
+		for _, server := range c.servers {
+			m := waitStream(t, server, "KV_old").Machine()
+			if m.ConfigRevision() != a.Revision || m.NeedsTracking() || m.NeedsWindowStep() || m.KeyEndFrom() == 0 || m.NeedsStepBytes() {
+				t.Errorf("%s lacks a rule", server.ServerName())
 			}
 		}
-		raise(format - 1)
-		add("old")
-		expect("KV_old", true)
-		raise(format)
-		expect("KV_old", false)
-		add("new")
-		expect("KV_new", false)
 	})
 }

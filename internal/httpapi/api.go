@@ -38,9 +38,6 @@ type Handler struct {
 	// Operator reports whether the server runs in NATS operator mode, where Bearer credentials are user JWTs instead of
 	// tokens.
 	Operator func() bool
-	// NamesHistory reports whether all servers accept an event id that identifies the bucket's incarnation; see
-	// resume.go. It may be nil.
-	NamesHistory func() bool
 
 	AllowedOrigins []string
 	Timeout        time.Duration   // for each request to the server

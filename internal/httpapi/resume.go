@@ -14,11 +14,8 @@ import (
 // event is followed by a block with only an id, REVISION-HISTORY. An EventSource dispatches no event for that block,
 // but sends its id when it reconnects. Within the initial values, the id is REVISION-HISTORY_VIEW; see natskv.Position.
 
-// resumeID returns the id-only block for a position. It is empty until all servers accept such ids.
+// resumeID returns the id-only block for a position.
 func (c *call) resumeID(at natskv.Position) string {
-	if c.h.NamesHistory == nil || !c.h.NamesHistory() {
-		return ""
-	}
 	id := strconv.FormatUint(at.Revision, 10) + "-" + c.bucket.History.ID
 	if at.View > 0 {
 		id += "_" + strconv.FormatUint(at.View, 10)

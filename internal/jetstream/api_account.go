@@ -37,7 +37,7 @@ func (c *call) accountInfo() {
 func (c *call) completeUsage(r *api.AccountInfoResponse) *api.AccountInfoResponse {
 	r.Header, r.Domain = c.header(), c.svc.opts.Domain
 	r.RaisesReplicas = c.svc.opts.Clustered && c.svc.opts.Defaults.MinReplicas == 0
-	r.API = api.APIStats{Level: c.svc.Level(), Total: c.account.total.Load(), Errors: c.account.errors.Load()}
+	r.API = api.APIStats{Level: api.Level, Total: c.account.total.Load(), Errors: c.account.errors.Load()}
 	if r.Tiers == nil {
 		r.Limits = c.limits
 	}

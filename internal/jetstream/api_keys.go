@@ -9,7 +9,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -55,10 +54,6 @@ func keyHandler(handle func(keysCall)) func(*call) {
 
 // scan runs a linearizable read on a server with a replica.
 func (c keysCall) scan(fn func(*stream.Stream) (reply any, err error)) {
-	if !c.cs.Readable() && c.svc.remote != nil && !c.svc.cluster.Understands(meta.FormatAudit) {
-		c.refuse(api.ErrRequiredAPILevel) // The server with the replica may not know the request.
-		return
-	}
 	c.atReplica(c.cs, func() {
 		c.readSkipping(c.cs, c.cs.Machine().Skippable(true), func(m *stream.Stream) {
 			if reply, err := fn(m); err != nil {
@@ -166,8 +161,6 @@ func (c *call) proposeMarkers(cs *cluster.Stream, command []byte, done func(*str
 func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
 	bucket, _ := kv.BucketName(c.cs.Name())
 	switch {
-	case !c.svc.cluster.Understands(meta.FormatAudit):
-		return api.ErrRequiredAPILevel
 	case c.cs.Config().Mirror != nil:
 		return api.ErrKeysRequest.With("the bucket is a mirror: delete the keys in its origin")
 	case c.prefix != kv.Subject(bucket, ""):

@@ -10,7 +10,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
@@ -29,13 +28,7 @@ type leaseCall struct {
 
 func leaseHandler(handle func(leaseCall)) func(*call) {
 	return func(c *call) {
-		c.findBucket(func(cs *cluster.Stream) {
-			if (cs.Machine() == nil || !cs.Machine().LeasesOn()) && !c.svc.cluster.Understands(meta.FormatLeases) {
-				c.refuse(api.ErrLeasesHeld)
-				return
-			}
-			handle(leaseCall{c, cs})
-		})
+		c.findBucket(func(cs *cluster.Stream) { handle(leaseCall{c, cs}) })
 	}
 }
 
@@ -82,11 +75,7 @@ func (c leaseCall) scope() subject.Scope {
 	if c.via != nil {
 		return subject.Scope(header.Get(c.body, authz.HeaderScope)) // See forwardable.
 	}
-	scope := c.by.Writable(c.tokens[3]).And(authz.ScopeIn(c.request.Header))
-	if !c.svc.cluster.Understands(meta.FormatOrigins) {
-		return scope.CaseSensitive()
-	}
-	return scope
+	return c.by.Writable(c.tokens[3]).And(authz.ScopeIn(c.request.Header))
 }
 
 // forwardable returns a copy of the call to forward to another server. The copy's body carries scope, the set of keys
@@ -117,27 +106,12 @@ func (c leaseCall) revoke() {
 		}
 		c.respond(&api.LeaseRevokeResponse{Header: c.header(), Deleted: r.Purged})
 	}
-	switch scope := c.scope(); {
-	case !api.ValidMessage(req.Message):
+	if !api.ValidMessage(req.Message) {
 		c.refuse(api.ErrLeaseInvalid.With(fmt.Sprintf("the message must be one line of at most %d bytes", api.MessageBytesMax)))
-	case c.svc.cluster.Understands(meta.FormatLeaseScopes):
-		v := stream.Revocation{ID: id, Scope: scope, Writer: c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client), Message: req.Message}
-		c.proposeMarkers(c.cs, v.Encode(), revoked)
-	case req.Message != "":
-		c.refuse(api.ErrLeaseInvalid.With("revoking a lease with a message needs cluster format 9: upgrade all servers and finalize the upgrade"))
-	case scope == "":
-		c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseRevoke, id), revoked)
-	default: // In format 8, the command cannot carry the scope, so a read checks it first.
-		c.forwardable(scope).atReplica(c.cs, func() {
-			c.read(c.cs, func(m *stream.Stream) {
-				if !m.Leases().Revocable(id, scope) {
-					c.refuse(api.ErrLeaseRevokeDenied)
-					return
-				}
-				c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseRevoke, id), revoked)
-			})
-		})
+		return
 	}
+	v := stream.Revocation{ID: id, Scope: c.scope(), Writer: c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client), Message: req.Message}
+	c.proposeMarkers(c.cs, v.Encode(), revoked)
 }
 
 func (c leaseCall) list() {

@@ -12,7 +12,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -47,32 +46,11 @@ func lockHandler(handle func(lockCall)) func(*call) {
 			c.refuse(api.ErrLockInvalid.With("the bucket name is invalid"))
 			return
 		}
-		c.withLockFormat(meta.FormatLocks, "it", func() {
-			c.findBucket(func(cs *cluster.Stream) {
-				handle(lockCall{leaseCall{c, cs}, c.tokens[3], strings.Join(c.tokens[4:], ".")})
-			})
+		c.findBucket(func(cs *cluster.Stream) {
+			handle(lockCall{leaseCall{c, cs}, c.tokens[3], strings.Join(c.tokens[4:], ".")})
 		})
 	}
 }
-
-// withLockFormat calls serve if the cluster has a format, and otherwise refuses the request.
-func (c *call) withLockFormat(format int, feature string, serve func()) {
-	if c.via != nil || c.svc.cluster.Understands(format) {
-		serve()
-		return
-	}
-	// This server may lag behind the one that granted the lock, and a refusal would depose its holder.
-	c.readMeta(func(*meta.Machine) {
-		if c.svc.cluster.Understands(format) {
-			serve()
-			return
-		}
-		reason := fmt.Sprintf("%s needs cluster format %d; upgrade all servers and finalize the upgrade", feature, format)
-		c.refuse(api.ErrLockUnsupported.With(reason))
-	})
-}
-
-func (c lockCall) safe() bool { return c.svc.cluster.Understands(meta.FormatSafeLocks) }
 
 func (c lockCall) keySubject() string { return kv.Subject(c.bucket, c.key) }
 
@@ -146,7 +124,7 @@ func (c lockCall) acquire() {
 		}
 		c.await(api.LockWaitRequest{ID: req.ID, Lease: known.Lease, Wait: req.Wait}, func() { c.report(known) })
 	}
-	c.commit(q.Encode(c.safe()), func(outcome api.LockResponse, repeated bool) {
+	c.commit(q.Encode(true), func(outcome api.LockResponse, repeated bool) {
 		if !repeated {
 			confirmed(outcome)
 			return
@@ -164,10 +142,10 @@ func (c lockCall) release() {
 	switch {
 	case !c.accepts(&req):
 	case req.Force:
-		c.withLockFormat(meta.FormatSafeLocks, "a forced release", func() { c.forceRelease(req.Token) })
+		c.forceRelease(req.Token)
 	default:
 		q := stream.Release{Subject: c.keySubject(), ID: req.ID, Writer: c.writer(), Abandon: req.Abandon, Token: req.Token, Final: req.Final}
-		c.commit(q.Encode(c.safe()), func(outcome api.LockResponse, _ bool) { c.report(outcome) })
+		c.commit(q.Encode(true), func(outcome api.LockResponse, _ bool) { c.report(outcome) })
 	}
 }
 

@@ -66,12 +66,12 @@ func (c clusterCall) serverRemove() {
 // learn the outcome. It reports whether it has handled the request.
 func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	cl := c.svc.cluster
-	if c.via != nil || req.AcceptDataLoss && !cl.Understands(meta.FormatMembership) { // Earlier versions reject the field.
+	if c.via != nil {
 		return false
 	}
 	to := cl.MetaLeader()
 	for _, s := range cl.Meta().Servers() {
-		if !cl.Reachable(to) || !cl.GuardsRemovals(to) && cl.Reachable(s.ID) && cl.GuardsRemovals(s.ID) {
+		if !cl.Reachable(to) {
 			to = s.ID
 		}
 	}
@@ -79,17 +79,7 @@ func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	if err != nil || !cl.Reachable(to) {
 		return false
 	}
-	delegate := func(end func(error)) {
-		c.svc.remote.Ask(to, c.account.broker.Name(), c.subject(), body, forward.ReplyTimeout, func(o forward.Outcome) {
-			defer end(nil)
-			c.relayOr(c.unavailable)(o)
-		})
-	}
-	if cl.GuardsRemovals(to) {
-		delegate(func(error) {})
-	} else {
-		cl.RemoveThrough(cl.ServerID(), delegate, c.failed)
-	}
+	c.svc.remote.Ask(to, c.account.broker.Name(), c.subject(), body, forward.ReplyTimeout, c.relayOr(c.unavailable))
 	return true
 }
 

@@ -11,7 +11,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -181,10 +180,7 @@ func (c consumerCall) completeConsumer(cs *cluster.Stream, q *api.ConsumerCreate
 	if l := limits.MaxAckPending; asked == 0 && l > 0 && q.Config.MaxAckPending > l {
 		q.Config.MaxAckPending = l // The default gives way to a limit.
 	}
-	if err := consumer.Check(&q.Config, cfg, limits); err != nil {
-		return err
-	}
-	return c.checkQueueFlow(&q.Config, cfg)
+	return consumer.Check(&q.Config, cfg, limits)
 }
 
 // limitsOfConsumers returns the tighter of the server's and the account's limits.
@@ -194,14 +190,6 @@ func (c consumerCall) limitsOfConsumers() consumer.Limits {
 		limits.MaxAckPending = l
 	}
 	return limits
-}
-
-// checkQueueFlow refuses acknowledgements by flow control on a work queue where some server would.
-func (c consumerCall) checkQueueFlow(cfg *api.ConsumerConfig, stream *api.StreamConfig) *api.Error {
-	if cfg.AckPolicy == api.AckFlowControl && stream.Retention == api.WorkQueueRetention && !c.svc.cluster.Understands(meta.FormatExternal) {
-		return api.ErrWorkQueueRequiresExplicitAck
-	}
-	return nil
 }
 
 // checkCreateSubject holds the names and the filter in the subject against the body.

@@ -9,13 +9,12 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // renewalsRoute, followed by a bucket name, is the subject on which a server forwards a batch of lease renewals to the
-// bucket's leader; see lease.EncodeRenewals. It requires cluster format meta.FormatLeaseScopes.
+// bucket's leader; see lease.EncodeRenewals.
 const renewalsRoute = "CLEAT.LEASE.RENEWALS."
 
 const (
@@ -90,7 +89,7 @@ func (h *hosted) renew(calls []leaseCall) {
 	case svc.remote == nil || leadsHere(cs):
 		here()
 		return
-	case !svc.cluster.Understands(meta.FormatLeaseScopes) || cs.RefusalIfLost() != nil:
+	case cs.RefusalIfLost() != nil:
 		for _, c := range calls {
 			c.renewAtLeader()
 		}

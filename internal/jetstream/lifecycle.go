@@ -49,7 +49,7 @@ func New(o Options) *Service {
 		Logger: s.log, Advisories: s.advisories, Domain: o.Domain, Consumers: o.Limits.MaxConsumers, WallClock: o.WallClock,
 		ChangeLogBytes: o.ChangeLogBytes, Tenants: s.tenants,
 		Allowance:  func(account string) delivery.Allowance { return s.quotas.of(account) },
-		CheckLevel: s.checkLevel, Understands: s.understands,
+		CheckLevel: s.checkLevel,
 	})
 	s.announce.svc = s
 	s.quotas = newQuotas(s)
@@ -238,7 +238,7 @@ func newIngest(h *hosted) part {
 	h.puts = ingest.New(h.stream, ingest.Options{
 		Log: h.log, Account: h.account, Tenant: h.tenant, Acks: &s.acks, Ops: &s.ops, Advisories: s.advisories,
 		Server: authz.Server{Domain: s.opts.Domain, Restricted: s.opts.Restricted}, PayloadMax: s.opts.PayloadMax,
-		Understands: s.understands, CheckLevel: s.checkLevel, Disabled: h.disabled, Ephemeral: s.dismiss.Registering,
+		CheckLevel: s.checkLevel, Disabled: h.disabled, Ephemeral: s.dismiss.Registering,
 		CutOff: s.dismiss.Refuses,
 	})
 	return h.puts

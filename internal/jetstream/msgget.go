@@ -7,7 +7,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/direct"
@@ -41,9 +40,7 @@ func (c streamCall) msgGet() {
 	}
 	if direct.AsksRemaining(c.request.Header) {
 		req.Remaining = true
-		if c.svc.cluster.Understands(meta.FormatIncrement) { // An older server would refuse the field.
-			c.body, _ = json.Marshal(&req) // It was just decoded.
-		}
+		c.body, _ = json.Marshal(&req) // It was just decoded.
 	}
 	c.atReplica(cs, func() { c.msgGetHere(cs, &req) })
 }

@@ -3,7 +3,6 @@ package jetstream
 import (
 	"cmp"
 	"maps"
-	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
@@ -118,9 +117,4 @@ func (c consumerCall) confinedEarlier(name string) bool {
 // may reports whether the request has the given access to a consumer.
 func (c consumerCall) may(need authz.Access, cs *cluster.Stream, cfg *api.ConsumerConfig) bool {
 	return authz.AccessTo(c.account.broker, c.request.Owner, cs.Name(), cfg) >= need
-}
-
-// addressesKnown reports whether every peer understands a broker.Address: a subject with a limit on who may receive it.
-func (s *Service) addressesKnown() bool {
-	return !slices.ContainsFunc(s.cluster.PeerIDs(), func(id uint64) bool { return s.cluster.Told(id, broker.KnowsAddresses) == nil })
 }

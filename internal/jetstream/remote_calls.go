@@ -1,14 +1,12 @@
 package jetstream
 
 import (
-	"encoding/json"
 	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -33,10 +31,6 @@ func (c *call) refer(cs *cluster.Stream) {
 
 // relay passes another server's reply to the client, or to the server that forwarded the request.
 func (c *call) relay(o forward.Outcome) {
-	if o.Refused && c.rejectedRestriction(o.Body) {
-		c.refuse(api.ErrKeysDenied.With("the server with this bucket's data cannot apply the user's grants; upgrade all servers"))
-		return
-	}
 	c.refused = o.Refused
 	if c.via != nil {
 		c.respondFar(o.Body)
@@ -47,16 +41,6 @@ func (c *call) relay(o forward.Outcome) {
 		c.account.errors.Add(1)
 	}
 	c.answer(o.Body)
-}
-
-// rejectedRestriction reports whether reply is the error of an older server that could not parse the body because of
-// the appended restriction.
-func (c *call) rejectedRestriction(reply []byte) bool {
-	if c.svc.cluster.Understands(meta.FormatGrants) || len(c.forwardedBody()) == len(c.body) {
-		return false
-	}
-	var h api.Header
-	return json.Unmarshal(reply, &h) == nil && h.Error != nil && (h.Error.Is(api.ErrInvalidJSON) || h.Error.Is(api.ErrNotEmptyRequest))
 }
 
 // atLeader calls fn if this server leads the stream, and otherwise forwards the request to the leader.

@@ -275,6 +275,6 @@ func (c consumerCall) stampConsumer(i *api.ConsumerInfo) *api.ConsumerInfo {
 	if i.Config.AckPolicy == api.AckFlowControl {
 		level = api.LevelOfConsumers
 	}
-	i.Config.Metadata = api.Stamp(i.Config.Metadata, level, c.svc.opts.Version, c.svc.Level())
+	i.Config.Metadata = api.Stamp(i.Config.Metadata, level, c.svc.opts.Version, api.Level)
 	return i
 }

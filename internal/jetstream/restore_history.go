@@ -9,7 +9,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -37,7 +36,7 @@ func describeState(m *stream.Stream, info *api.StreamInfo) {
 // recordLineage starts the restored stream's history, and sets its sources to their positions in the backup. A
 // migration continues the original stream instead.
 func (r *restore) recordLineage() error {
-	if r.part != nil || !r.c.svc.cluster.Understands(meta.FormatHistories) {
+	if r.part != nil {
 		return nil
 	}
 	h := api.FirstHistory(time.Unix(0, r.cs.Assignment().Created))
@@ -67,7 +66,7 @@ func (r *restore) recordLineage() error {
 // covers only the revisions after the restore.
 func (r *restore) recordKeyEnds() error {
 	l := &r.lineage
-	if !r.exact || l.KeyEndFrom == 0 || !kv.IsBucket(r.cfg.Name) {
+	if l.KeyEndFrom == 0 || !kv.IsBucket(r.cfg.Name) {
 		return nil
 	}
 	for _, source := range slices.Sorted(maps.Keys(l.SourceKeyEnds)) {
@@ -94,8 +93,6 @@ func (c *call) replaceEmpty(cfg *api.StreamConfig, done func(cs *cluster.Stream,
 			done(nil, false, err)
 		case old == nil, old.Config().Restoring():
 			cl.CreateStream(account, cfg, limits, done)
-		case !cl.Understands(meta.FormatHistories):
-			done(nil, false, api.ErrRestore.With("an empty stream cannot be replaced until all servers are upgraded"))
 		default:
 			token := stream.RetiredForGood + 1 + rand.Uint64()>>1
 			replace := func() {

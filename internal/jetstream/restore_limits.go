@@ -64,7 +64,7 @@ func (r *restore) weigh(m *storage.Message) {
 		return
 	}
 	usage := stream.Usage{Values: int64(m.Size())}
-	if r.exact && len(r.cfg.Sources) > 0 && kv.IsBucket(r.cfg.Name) {
+	if len(r.cfg.Sources) > 0 && kv.IsBucket(r.cfg.Name) {
 		usage = stream.SourcedUsage(r.cfg, m)
 	}
 	r.size.stored = r.size.stored.Plus(usage)

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/jetstream/schedule"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -76,7 +75,6 @@ func (s *schedules) run() (panicked error) {
 	now, offset := s.h.stream.LogTime(), s.h.stream.LogOffset()
 	all, _ := m.DueSchedules(now, schedulesAtOnce)
 	s.inflight.Add(int64(len(all)))
-	bounded := s.h.svc.cluster.Understands(meta.FormatAdmission)
 	for _, one := range all {
 		c := &stream.Scheduled{Schedule: one}
 		msg, ok, err := m.Get(one.Seq)
@@ -87,7 +85,7 @@ func (s *schedules) run() (panicked error) {
 		if ok {
 			c.Next, c.Fire = schedule.Next(msg.Header, one.At, now, offset), one.At != 0
 		}
-		if c.Fire && bounded {
+		if c.Fire {
 			c.BytesMax = m.ScheduledSize(one.Seq)
 		}
 		s.h.stream.Propose(stream.EncodeScheduled(c), cluster.WaiterFunc(s.proposed))

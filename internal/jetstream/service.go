@@ -22,7 +22,6 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
@@ -163,13 +162,9 @@ type hosted struct {
 	}
 }
 
-// understands calls s.cluster.Understands. Components that are created before s.cluster is set use it as their
-// callback.
-func (s *Service) understands(format int) bool { return s.cluster.Understands(format) }
-
 // writerFor returns the value of api.HeaderWriter for a write of an API handler; see ingest.WriterFor.
 func (s *Service) writerFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client) string {
-	return ingest.WriterFor(cs, cfg, by, s.understands)
+	return ingest.WriterFor(cs, cfg, by)
 }
 
 func (s *Service) of(cs *cluster.Stream) *hosted {
@@ -313,23 +308,11 @@ func (s *Service) tiers(account string) map[int]api.AccountLimits {
 	return s.opts.Tiers(account)
 }
 
-// formatOfLevel is the lowest cluster format that supports all features of JetStream API level api.Level.
-const formatOfLevel = max(meta.FormatBatches, meta.FormatSchedules, meta.FormatExternal, meta.FormatFast, meta.FormatCancel)
-
-// Level returns the JetStream API level that is announced to clients. It is the older level until the cluster format
-// supports the newer features, because all servers refuse those features until then.
-func (s *Service) Level() int {
-	if s.opts.Clustered && !s.cluster.Understands(formatOfLevel) {
-		return api.LevelBefore
-	}
-	return api.Level
-}
-
 // checkLevel refuses a message whose sender asks for a higher level.
 func (s *Service) checkLevel(m *broker.Msg) *api.Error {
 	asked := header.Get(m.Header, api.RequiredLevelHeader)
 	if len(asked) == 0 {
 		return nil
 	}
-	return api.CheckLevel(asked, s.Level())
+	return api.CheckLevel(asked, api.Level)
 }

@@ -92,7 +92,7 @@ func (c *call) streamSnapshot() {
 		c.refuse(api.ErrDeliverSubjectNotValid)
 		return
 	}
-	if r := c.by.Reach(c.account.broker, to, "", true); c.via == nil && r != broker.ReachAll && c.svc.addressesKnown() {
+	if r := c.by.Reach(c.account.broker, to, "", true); c.via == nil && r != broker.ReachAll {
 		req.DeliverSubject = broker.Address(to, r)
 		c.body, _ = json.Marshal(&req) // For another server. Our own type, always encodable.
 	}

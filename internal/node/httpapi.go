@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/httpapi"
 	"github.com/cleatkv/cleat/internal/server"
 	"github.com/cleatkv/cleat/internal/sys/preauth"
@@ -37,9 +36,6 @@ func (n *node) startHTTPAPI() error {
 		Handler: &httpapi.Handler{
 			Dial: n.dialInProcess, AuthDemanded: n.front.AuthDemanded, Operator: func() bool { return n.cfg.Load().Operator != nil },
 			AllowedOrigins: o.AllowedOrigins, Timeout: httpTimeout, Stopping: stopping,
-			NamesHistory: func() bool {
-				return n.cluster != nil && (n.cluster.MessagesOnly() || n.cluster.Understands(meta.FormatRestore))
-			},
 		},
 	}
 	if c.TLS != nil {

@@ -27,7 +27,7 @@ type streamStats struct {
 func (f streamStats) Usage() monitor.Usage {
 	c := f.cfg()
 	u := monitor.Usage{MaxMemory: c.JetStream.MaxMemory, MaxStorage: c.JetStream.MaxFile}
-	u.API = api.APIStats{Level: f.streams.Level(), Inflight: f.streams.RequestsQueued()}
+	u.API = api.APIStats{Level: api.Level, Inflight: f.streams.RequestsQueued()}
 	u.API.Total, u.API.Errors = f.streams.Requests()
 	accounts := make(map[string]bool)
 	for _, a := range c.Accounts {

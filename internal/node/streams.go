@@ -131,15 +131,10 @@ func (n *node) startStreams() error {
 		return err
 	}
 	go n.serveStreams()
-	levels := make(chan struct{})
-	go func() {
-		defer close(levels)
-		n.announceLevel()
-	}()
+	n.front.SetAPILevel(api.Level)
 	n.onStop(func() error {
 		n.cluster.Stop()
 		<-n.serving
-		<-levels
 		n.streams.Close()
 		return n.cluster.Close()
 	})
@@ -159,21 +154,6 @@ func (n *node) startStreams() error {
 		return err
 	}
 	return nil
-}
-
-// announceLevel tells clients which level of the JetStream API there is. In a cluster it rises once the last server of an earlier
-// version has been replaced.
-func (n *node) announceLevel() {
-	every := time.NewTicker(time.Second)
-	defer every.Stop()
-	for {
-		n.front.SetAPILevel(n.streams.Level())
-		select {
-		case <-every.C:
-		case <-n.cluster.Done():
-			return
-		}
-	}
 }
 
 // formTimeout is how long clients are kept waiting for a cluster to form.

@@ -33,35 +33,35 @@ type Configure struct {
 
 	Incarnation uint64 `json:"incarnation,omitempty"` // see Identity
 
-	// Sweeps is set for an interest stream from meta.FormatConsumers on. A change to interest retention then drops the messages
+	// Sweeps is set for an interest stream from format 7 on. A change to interest retention then drops the messages
 	// that no consumer wants, and such a message still applies its rollup and advances the stream's last time.
 	Sweeps bool `json:"sweeps,omitempty"`
 
-	// Retains is set for a bucket with a retention window from meta.FormatRetain on. Without it, that metadata is plain data.
+	// Retains is set for a bucket with a retention window from format 8 on. Without it, that metadata is plain data.
 	Retains bool `json:"retains,omitempty"`
 
-	// Links is set with Retains from meta.FormatRetainLinks on. The archive is then changelog.Window.Linked for good.
+	// Links is set with Retains from format 9 on. The archive is then changelog.Window.Linked for good.
 	Links bool `json:"links,omitempty"`
 
-	// Writers is set from meta.FormatAudit on if messages may have a writer. Without it, api.HeaderWriter is plain data.
+	// Writers is set from format 8 on if messages may have a writer. Without it, api.HeaderWriter is plain data.
 	Writers bool `json:"writers,omitempty"`
 
-	// Leases is set from meta.FormatLeases on. Without it, the metadata and headers of kept TTLs and leases are plain data.
+	// Leases is set from format 8 on. Without it, the metadata and headers of kept TTLs and leases are plain data.
 	Leases bool `json:"leases,omitempty"`
 
-	// Stepwise is set from meta.FormatSteps on. Lower limits and large purges then take several log entries, and a
+	// Stepwise is set from format 12 on. Lower limits and large purges then take several log entries, and a
 	// bucket keeps a changelog.Vanished.
 	Stepwise bool `json:"stepwise,omitempty"`
 
-	// WindowStep is set from meta.FormatShortSteps on, with Stepwise. One log entry then erases or trims only about that
+	// WindowStep is set from format 15 on, with Stepwise. One log entry then erases or trims only about that
 	// many records of the retention window, beyond those that it adds.
 	WindowStep uint64 `json:"window_step,omitempty"`
 
-	// StepBytes is set from meta.FormatRemovalBytes on, with Stepwise. A step of a large removal then ends once it has copied
+	// StepBytes is set from format 17 on, with Stepwise. A step of a large removal then ends once it has copied
 	// that many bytes into the retention window, or has read readsPerCopy times as many.
 	StepBytes uint64 `json:"step_bytes,omitempty"`
 
-	// Events is set from meta.FormatEvents on. A bucket then records the edit, with Editor as its encoded api.Writer.
+	// Events is set from format 13 on. A bucket then records the edit, with Editor as its encoded api.Writer.
 	Events bool   `json:"events,omitempty"`
 	Editor string `json:"editor,omitempty"`
 
@@ -69,7 +69,7 @@ type Configure struct {
 	// state machine sets it in the stored configuration; a command never has it.
 	AgedOut int64 `json:"aged_out,omitempty"`
 
-	// Exact is set for a bucket from meta.FormatKeyEnd on, and then stays set. Its keys end with their newest revision, and
+	// Exact is set for a bucket from format 16 on, and then stays set. Its keys end with their newest revision, and
 	// as a copy it follows its origin's size verdicts.
 	Exact bool `json:"exact,omitempty"`
 
@@ -79,10 +79,10 @@ type Configure struct {
 	// Lifetimes is set only by the state machine, like AgedOut.
 	Lifetimes Lifetimes `json:"lifetimes,omitzero"`
 
-	// Jump is added to the revision when a mirror is promoted to an ordinary bucket. It needs meta.FormatRestore.
+	// Jump is added to the revision when a mirror is promoted to an ordinary bucket. Only old logs have it.
 	Jump uint64 `json:"jump,omitempty"`
 
-	// Branch is a history that begins with this configuration. It needs meta.FormatHistories, and replaces Jump.
+	// Branch is a history that begins with this configuration. It needs format 12, and replaces Jump.
 	Branch *Branch `json:"branch,omitempty"`
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// This file applies a bucket's size limits to the messages that it copies, from meta.FormatCopies on. A message that can
+// This file applies a bucket's size limits to the messages that it copies, from format 16 on. A message that can
 // never fit is skipped and reported. One that does not fit now is refused, and the copier waits.
 
 // Skips reports whether the bucket can never store a copied message. Any goroutine may call it.

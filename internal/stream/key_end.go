@@ -10,7 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// In a bucket, the expiry of a key's newest revision ends the key. Before meta.FormatKeyEnd, the previous revision became
+// In a bucket, the expiry of a key's newest revision ends the key. Before format 16, the previous revision became
 // its value again unless a marker followed. That still holds for the revisions before the bucket's switch (ADR 53).
 
 // Lifetimes is what a bucket has recorded about the deadlines of its revisions.

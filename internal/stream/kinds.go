@@ -77,10 +77,10 @@ const (
 	KindExpireSome Kind = 55
 
 	// KindTrackVanished sets Configure.Stepwise, so that a bucket also keeps a changelog.Vanished. It is for buckets that were
-	// last configured before meta.FormatSteps.
+	// last configured before format 12.
 	KindTrackVanished Kind = 56
 
-	// KindWindowStep sets Configure.WindowStep, for a bucket that was last configured before meta.FormatShortSteps:
+	// KindWindowStep sets Configure.WindowStep, for a bucket that was last configured before format 15:
 	// | step uvarint |.
 	KindWindowStep Kind = 57
 
@@ -119,7 +119,7 @@ const (
 	KindLockAcquire Kind = 72 // see Acquire
 	KindLockRelease Kind = 73 // see Release
 
-	// These turn on the lock rules of meta.FormatSafeLocks; see withSafeLocks.
+	// These turn on the lock rules of format 14; see withSafeLocks.
 	KindSafeAcquire Kind = 74 // see Acquire
 	KindSafeRelease Kind = 75 // see Release
 	KindLockSweep   Kind = 76 // remove the revisions and ids of released locks that are due as of the stamp
@@ -129,7 +129,7 @@ const (
 	//	| amount 8, big endian | zeros 12 |
 	KindIncrement Kind = 90
 
-	// KindKeyEnd sets Configure.Exact, for a bucket that was last configured before meta.FormatKeyEnd; see EncodeKeyEnd.
+	// KindKeyEnd sets Configure.Exact, for a bucket that was last configured before format 16; see EncodeKeyEnd.
 	KindKeyEnd Kind = 91
 
 	KindOrigin         Kind = 92 // record the terms of a mirror or source: | JSON of originCommand |
@@ -141,7 +141,7 @@ const (
 	//	| rolls up 1 | deadline varint | as KindRestored |
 	KindRestoredExact Kind = 100
 
-	// KindStepBytes sets Configure.StepBytes, for a stream that was last configured before meta.FormatRemovalBytes:
+	// KindStepBytes sets Configure.StepBytes, for a stream that was last configured before format 17:
 	// | bytes uvarint |.
 	KindStepBytes Kind = 101
 

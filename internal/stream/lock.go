@@ -79,7 +79,7 @@ func contenderGrowth(s *Stream, body []byte, _ *api.StreamConfig) int64 {
 	return leaseOverhead + q.bytes()
 }
 
-// withSafeLocks wraps the lock commands of meta.FormatSafeLocks. The first one turns on that format's rules for every later
+// withSafeLocks wraps the lock commands of format 14. The first one turns on that format's rules for every later
 // command of the bucket, because a put or an expiry also settles a lock.
 func withSafeLocks(run applyFunc) applyFunc {
 	return func(a *apply, body []byte, r *Result) error {

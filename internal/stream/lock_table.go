@@ -25,7 +25,7 @@ const (
 	auxLock      = "lock/"      // + subject: JSON of lockRecord
 	auxContender = "contender/" // + subject, a space, ticket 8 big endian: | ticket uv | not before sv | repeated 1 | Acquire |
 
-	auxSafeLocks = "safe-locks" // | expired holders uv |; present once the rules of meta.FormatSafeLocks apply
+	auxSafeLocks = "safe-locks" // | expired holders uv |; present once the rules of format 14 apply
 	auxReleased  = "released/"  // + subject: see timedRecords
 	auxFinal     = "final/"     // + finalID: see timedRecords
 
@@ -76,7 +76,7 @@ type lockRecord struct {
 	Replaceable uint64 `json:"replaceable,omitempty"` // the revision of a dead holder's value, which the next overwrites
 	Epoch       string `json:"epoch,omitempty"`       // the epoch in which earlier holders are known to have stopped
 
-	Run lockRun `json:"run,omitzero"` // of the latest holder; from meta.FormatSafeLocks
+	Run lockRun `json:"run,omitzero"` // of the latest holder; from format 14
 
 	// These describe the contenders that use ordinary writes; see lock_fallback.go.
 	GuardTTL time.Duration    `json:"guard_ttl,omitempty"`

@@ -20,7 +20,7 @@ const lockKey, lockTTL = "a.lock", 10 * time.Second
 // lockWorld is a bucket with one lock.
 type lockWorld struct {
 	*world
-	safe bool // it proposes the commands of meta.FormatSafeLocks
+	safe bool // it proposes the commands of format 14
 }
 
 func newLockWorld(t *testing.T, changes ...func(*api.StreamConfig)) lockWorld {

@@ -22,7 +22,7 @@ type LogTime struct {
 // EncodeLogTime returns the command that records the offset of log time from wall time. The first such command also
 // changes how writes are applied: from then on, a write first removes the expired keys that it depends on (see
 // expireForWrite). All replicas must do the same, so it may be proposed only when all servers understand
-// meta.FormatLogTime.
+// format 7.
 func EncodeLogTime(offset int64) []byte {
 	return binary.AppendUvarint([]byte{byte(KindLogTime)}, uint64(max(offset, 0)))
 }

@@ -56,9 +56,6 @@ func TestPromotionJumpsOnce(t *testing.T) {
 	}
 	next := &Configure{Config: *w.s.Config(), Revision: w.s.ConfigRevision(), Jump: 100}
 	next.Config.Mirror, next.Config.Subjects = nil, []string{"o.*"}
-	if w.s.Promotes(&next.Config) {
-		t.Error("a stream that is not a bucket must keep contiguous sequences")
-	}
 	for range 2 { // A leader may propose the second configuration before it has applied the first.
 		next.Revision++
 		w.apply(EncodeConfigure(next))

@@ -48,7 +48,7 @@ type Scheduled struct {
 
 	// BytesMax is the message size that was charged to the quota. If the message that the schedule copies has since
 	// grown larger, the command does nothing and the schedule stays due. A nonzero BytesMax also keeps the published
-	// message from canceling a schedule on its target subject. Commands from before meta.FormatAdmission have 0.
+	// message from canceling a schedule on its target subject. Commands from before format 7 have 0.
 	BytesMax int64
 }
 

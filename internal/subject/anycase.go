@@ -29,10 +29,3 @@ func anyDenied(list []string, name string, test func(name, denied string) bool) 
 		return test(lower, pattern)
 	})
 }
-
-// CaseSensitive returns the scope as a server that does not know AnyCase reads it. Replicas must agree on the meaning of
-// a scope in their log.
-func (s Scope) CaseSensitive() Scope {
-	marked := func(word string) bool { return strings.HasPrefix(word, "-"+anyCaseMark) }
-	return Scope(strings.Join(slices.DeleteFunc(strings.Split(string(s), " "), marked), " "))
-}

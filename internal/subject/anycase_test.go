@@ -16,7 +16,4 @@ func TestAnyCaseHoldsInEveryForm(t *testing.T) {
 			}
 		}
 	}
-	if got := s.Scope().CaseSensitive(); got != "only +$KV.b.> -$KV.b.exact" {
-		t.Errorf("the case-sensitive scope is %q", got)
-	}
 }

@@ -50,7 +50,7 @@ func (w *world) guardPlace(h *host, span time.Duration) {
 	for end := time.Now().Add(span); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		for _, witness := range w.hosts {
 			own, p := h.open(), witness.open()
-			if own == nil || p == nil || !p.cluster.Understands(meta.FormatPrior) {
+			if own == nil || p == nil || p.cluster.Meta() == nil {
 				continue
 			}
 			m := p.cluster.Meta()

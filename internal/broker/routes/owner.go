@@ -12,9 +12,9 @@ import (
 //	sender: | ownerMark | name 8 | conn 8 | JSON |
 const ownerMark = 0
 
-// withOwner prefixes the encoded sender of a write with the sender's connection, if the gateway supports that.
-func (r *relay) withOwner(sender []byte, m *broker.Msg, gateway uint64) []byte {
-	if m.Client == nil || strings.HasPrefix(m.Subject, apiPrefix) || r.routes.cluster.Told(gateway, takesOwners) == nil {
+// withOwner prefixes the encoded sender of a write with the sender's connection.
+func (r *relay) withOwner(sender []byte, m *broker.Msg) []byte {
+	if m.Client == nil || strings.HasPrefix(m.Subject, apiPrefix) {
 		return sender
 	}
 	name, conn := m.Client.Session()

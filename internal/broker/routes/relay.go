@@ -166,7 +166,7 @@ func (r *relay) take(s service, m broker.Msg) {
 //	| length-prefixed sender, account, subscription, subject, shown subject, reply, header | data |
 func (r *relay) forward(s service, m *broker.Msg, sole bool) {
 	gateway := r.gateway.Load()
-	sender := r.withOwner(r.senders.encode(m.Client, sole), m, gateway)
+	sender := r.withOwner(r.senders.encode(m.Client, sole), m)
 	// Like any routed message, it is dropped if the gateway is unreachable or its queue is full.
 	_ = r.routes.cluster.SendFlow(gateway, peer.LaneRequests, flowOf(s.account, m.Subject, m), peer.KindRelayed, func(b []byte) []byte {
 		b = appendStrings(fields.AppendBytes(b, sender), s.account.Name(), s.subject, m.Subject, m.Bears, m.Reply)

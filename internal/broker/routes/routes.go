@@ -180,9 +180,6 @@ func (r *Routes) advertise(a *addresses, urls []string, heard func([]string)) {
 }
 
 func (r *Routes) sendURLs(a *addresses, f *far) {
-	if a.kind == peer.KindLeafURLs && !r.supportsLeaves(f.server) {
-		return
-	}
 	urls := a.own
 	if r.excluded {
 		urls = nil
@@ -238,7 +235,7 @@ func (r *Routes) changed(i interest, on bool) {
 		delete(r.local, i)
 	}
 	for _, f := range r.far { // order: each server is notified independently
-		if !f.synced || i.cluster != "" && !r.supportsLeaves(f.server) {
+		if !f.synced {
 			continue
 		}
 		f.synced = r.announce(f, peer.KindInterest, func(b []byte) []byte { return appendInterest(b, i, on) })
@@ -265,13 +262,10 @@ func (r *Routes) sendInterest(server uint64) {
 }
 
 func (r *Routes) announceAllLocked(f *far) {
-	leaves := r.supportsLeaves(f.server)
 	f.synced = r.announce(f, peer.KindInterest, func(b []byte) []byte {
 		b = append(b, opReset)
 		for i := range r.local { // order: a set
-			if i.cluster == "" || leaves {
-				b = appendInterest(b, i, true)
-			}
+			b = appendInterest(b, i, true)
 		}
 		return b
 	})
@@ -377,9 +371,9 @@ func (f *far) forgetLocked() {
 // In flags, bit 0 is the argument plain. Bits 1 to 3 hold the broker.Content plus one, or 0 if that is not reported. See
 // class.go for bits 4 to 7.
 func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, queues []string) {
-	to, reply := f.r.readable(f.server, to), f.r.readable(f.server, m.Reply)
+	reply := m.Reply
 	var flags byte
-	if broker.Opaque(reply, m.Header, m.Data) && f.r.cluster.Told(f.server, contentCapability) != nil {
+	if broker.Opaque(reply, m.Header, m.Data) {
 		flags = byte(m.Content+1) << 1
 	}
 	if plain {
@@ -389,7 +383,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	kind, origin := peer.KindMessage, m.Origin()
 	if m.Trace != nil {
 		kind = peer.KindTraced
-	} else if origin != "" && f.r.supportsLeaves(f.server) {
+	} else if origin != "" {
 		kind = peer.KindLeafMessage
 	}
 	err := f.r.cluster.SendFlow(f.server, peer.LaneRequests, flowOf(a, to, m), kind, func(b []byte) []byte {
@@ -414,37 +408,19 @@ func (f *far) Crowded() bool { return f.r.cluster.Crowded(f.server, peer.LaneReq
 // contentCapability is announced by servers that understand broker.Content and shared addresses.
 const contentCapability = "content"
 
-// leafCapability is announced in the handshake by servers that support leaf connections. Servers without it are not
-// told about subscriptions from leaf nodes, because they would route messages back to the cluster that sent them.
+// leafCapability is announced in the handshake, because the previous release tests it before it reports leaf nodes.
 const leafCapability = "leaves"
-
-func (r *Routes) supportsLeaves(server uint64) bool {
-	return r.cluster.Told(server, leafCapability) != nil
-}
 
 // traces is the capability that a server announces in the handshake if it accepts traced messages (peer.KindTraced).
 const traces = "traces"
 
-// Peer identifies the server and reports whether it supports tracing. See broker.TracingRemote.
+// Peer identifies the server, which always supports tracing. See broker.TracingRemote.
 func (f *far) Peer() (msgtrace.Peer, bool) {
-	return f.r.peer(f.server), f.r.cluster.Told(f.server, traces) != nil
+	return f.r.peer(f.server), true
 }
 
 func (r *Routes) peer(server uint64) msgtrace.Peer {
 	return msgtrace.Peer{Kind: msgtrace.Router, ID: server, Name: r.cluster.PeerName(server)}
-}
-
-// readable returns a reply address in a form that the peer understands. For an older peer, it strips the restriction on
-// who may receive the reply (see broker.Reach), which leaves a plain subject.
-func (r *Routes) readable(server uint64, address string) string {
-	switch subj, reach := broker.SplitAddress(address); {
-	case reach == broker.ReachAll || r.cluster.Told(server, contentCapability) != nil:
-		return address
-	case r.cluster.Told(server, broker.KnowsAddresses) == nil:
-		return subj
-	default:
-		return broker.Address(subj, reach.Unshared())
-	}
 }
 
 // deliver passes a message from a peer to this server's subscribers.

@@ -58,22 +58,8 @@ func (m *Machine) view(server uint64) *Notice {
 	if server == m.self.ID {
 		return m.own
 	}
-	p := m.peer(server)
-	switch {
-	case p == nil || !p.Up:
+	if p := m.peer(server); p == nil || !p.Up {
 		return nil
-	case p.Early: // It says nothing, but would not talk to this one if its routes were not the same.
-		r := &m.facts.Routes
-		n := &Notice{Missing: r.Missing}
-		for _, id := range r.Others {
-			if id != server {
-				n.Others = append(n.Others, brief(m.about(id)))
-			}
-		}
-		if r.Self {
-			n.Others = append(n.Others, brief(m.self))
-		}
-		return n
 	}
 	return m.notices[server]
 }
@@ -165,9 +151,6 @@ func (m *Machine) outsider(circle []meta.Server) string {
 			continue
 		}
 		names = append(names, fmt.Sprintf("%q", s.Name))
-		if p := m.peer(s.ID); len(circle) == 2 && p.Early {
-			return fmt.Sprintf("server %s is the only one in cluster.routes and runs an earlier version, which cannot bootstrap alone: upgrade it, or list all servers in every server's cluster.routes", names[0])
-		}
 	}
 	slices.Sort(names)
 	return fmt.Sprintf("this server will join after %s bootstrap the cluster, because their cluster.routes do not list it", strings.Join(names, ", "))
@@ -183,7 +166,7 @@ func (m *Machine) lonely() (why string, ready bool) {
 		return v != nil && !v.Hearsay && v.names(m.self.ID)
 	})
 	named := seed || m.facts.Routes.Self
-	if i := slices.IndexFunc(m.facts.Peers, func(p Peer) bool { return !p.Up && !p.Early }); !named && i >= 0 {
+	if i := slices.IndexFunc(m.facts.Peers, func(p Peer) bool { return !p.Up }); !named && i >= 0 {
 		p := &m.facts.Peers[i]
 		return fmt.Sprintf("cluster.routes is empty, and server %q has connected but is unreachable at %s: set its cluster.advertise to an address that all servers can reach, or add it to this server's cluster.routes", p.Name, p.Route), false
 	}

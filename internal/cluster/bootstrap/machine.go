@@ -47,7 +47,6 @@ type Peer struct {
 	Cluster uint64   // that it belongs to, 0: none, as far as it has said so
 	Former  []uint64 // ids of clusters that went before that one
 	Up      bool     // it can be sent to
-	Early   bool     // its version sends no notices, and talks only to servers with the same routes
 }
 
 // Effects are what is to be done after a step, in this order.
@@ -55,7 +54,6 @@ type Effects struct {
 	Write   bool       // make Held durable, or its absence, before anything else here
 	Send    []Envelope // what is lost is sent again
 	Dial    []string   // keep connections to these addresses
-	Greet   []uint64   // greet these servers again: their versions report their cluster only in a greeting
 	Join    uint64     // ask this member of a cluster to admit this server; 0: nobody
 	Founded *Genesis   // this server is a member of the cluster
 	Waiting string     // why it is not, in terms of the configuration
@@ -123,7 +121,7 @@ func (m *Machine) Step(self meta.Server, f Facts) (e Effects) {
 	m.steps++
 	m.see(self, f)
 	for _, p := range m.facts.Peers {
-		if p.Up && !p.Early && !f.Adrift {
+		if p.Up && !f.Adrift {
 			e.send(p.ID, Message{Step: StepNotice, Notice: m.own})
 		}
 	}
@@ -194,7 +192,6 @@ func (m *Machine) begin(e *Effects) {
 	}
 	v := m.judge()
 	if e.Waiting = v.why; v.founders == nil {
-		e.Greet = m.early()
 		return
 	}
 	for _, s := range v.founders {
@@ -261,22 +258,6 @@ func clusters(members []Peer) string {
 	}
 	return strings.Join(all, ", ")
 }
-
-// early are servers without a cluster, as they said when they were met, that say nothing more until they are met again.
-func (m *Machine) early() (all []uint64) {
-	if m.steps%greetSteps != 0 {
-		return nil
-	}
-	for _, p := range m.facts.Peers {
-		if p.Up && p.Early && p.Cluster == 0 {
-			all = append(all, p.ID)
-		}
-	}
-	return all
-}
-
-// greetSteps is how often they are.
-const greetSteps = 25
 
 // keep is for a server that holds a genesis: it reminds the others, or lets go of what cannot be any more.
 func (m *Machine) keep(e *Effects) {

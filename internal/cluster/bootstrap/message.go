@@ -20,8 +20,7 @@ func (g *Genesis) Has(server uint64) bool {
 // proposer is the founder that proposed it, and alone can found the cluster or take the genesis back.
 func (g *Genesis) proposer() *meta.Server { return &g.Servers[0] }
 
-// The steps of a message. The first three are as old as the protocol between servers; the others are
-// sent only to servers that know them.
+// The steps of a message.
 const (
 	StepPropose  = "propose"
 	StepAccept   = "accept"

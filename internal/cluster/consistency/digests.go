@@ -100,7 +100,7 @@ func (g *Member) check(now time.Time) {
 		return
 	}
 	g.digests.next = now.Add(max(every, checkShare*took))
-	if r.Status().Applied == equal || !g.allSupportDigests() {
+	if r.Status().Applied == equal || !g.allReachable() {
 		return
 	}
 	command := meta.Encode(meta.KindCompare, &meta.Compare{})
@@ -121,11 +121,10 @@ func offset(g wal.GroupID, every time.Duration) time.Duration {
 	return every/2 + time.Duration(h.Sum32())%(every/2+1)
 }
 
-// allSupportDigests reports whether the servers of all members are reachable and support the Compare command.
-func (g *Member) allSupportDigests() bool {
+// allReachable reports whether the servers of all members are reachable.
+func (g *Member) allReachable() bool {
 	return !slices.ContainsFunc(g.Seats(), func(m meta.Replica) bool {
-		other := g.checker.servers.Peer(m.Server)
-		return m.Server != g.checker.servers.ServerID() && (other.Since.IsZero() || g.isMeta() && !other.ChecksMeta)
+		return m.Server != g.checker.servers.ServerID() && g.checker.servers.Peer(m.Server).Since.IsZero()
 	})
 }
 

@@ -30,10 +30,10 @@ type Servers interface {
 	SendPositions(server uint64, payload []byte)
 }
 
-// Peer says which consistency checks another server supports. It is zero for an unreachable server.
+// Peer describes another server. It is zero for an unreachable server.
 type Peer struct {
-	Since                 time.Time // when it became reachable
-	ChecksMeta, Positions bool
+	Since     time.Time // when it became reachable
+	Positions bool      // it has streams, and so accepts log positions
 }
 
 // Wants reports whether the peer needs a log position that last changed at the given time. Positions were last sent at

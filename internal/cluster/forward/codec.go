@@ -20,8 +20,7 @@ var le = binary.LittleEndian
 // command and a Raft term, and only the leader of that term may propose the command.
 const Fences = "fences"
 
-// anyTerm marks a command that the leader of any Raft term may propose. It is used for local commands, and with older
-// servers that do not support peer.KindFenced.
+// anyTerm marks a command that the leader of any Raft term may propose. It is used for local commands.
 const anyTerm = 0
 
 // commandHeader precedes a command that is forwarded to the leader. incarnation identifies the sending process, and

@@ -66,9 +66,9 @@ func (s *inbound) propose(p stream.Proposal) error {
 		case st.Leads:
 		case st.Leader != s.unreached:
 			return errNoLeader // The sender may be able to reach the actual leader.
-		case s.term != anyTerm && s.router.supportsFencing(s.unreached):
+		case s.term != anyTerm:
 			return s.relay(p)
-		default: // The sender or the leader does not support fencing: forward the command as this server's own.
+		default: // The sender named no term: forward the command as this server's own.
 			s.passed = true
 			rt.Propose(p, s)
 			return nil

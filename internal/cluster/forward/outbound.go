@@ -44,7 +44,7 @@ func (rt *Route) forward(w destination, c command) error {
 	}
 	f := forwardedPool.Get().(*forwarded)
 	h := commandHeader{group: rt.id, incarnation: rt.router.incarnation, epoch: rt.sent.epoch, unreached: w.unreached}
-	if rt.router.supportsFencing(w.to) && !planted.TermNotNamed.On() {
+	if !planted.TermNotNamed.On() {
 		h.term, h.order = w.term, uint64(c.order)
 	}
 	if size := commandHeaderMax + c.Len(); size >= bufpool.MinBytes {
@@ -64,8 +64,6 @@ func (rt *Route) forward(w destination, c command) error {
 	}
 	return errNoLeader
 }
-
-func (r *Router) supportsFencing(server uint64) bool { return r.net.Told(server, Fences) != nil }
 
 func (f *forwarded) answered(from uint64, body []byte) error {
 	rt, w := f.route, f.waiter

@@ -1,7 +1,6 @@
 package forward
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -46,7 +45,6 @@ type node struct {
 	fails   error  // the outcome of its proposals
 	cutFrom uint64 // a server that it cannot reach
 	paused  bool   // frames for it stay in the network
-	earlier bool   // runs a version without fencing
 	queued  []frame
 }
 
@@ -59,13 +57,6 @@ func (n *node) Status() Status           { return n.status }
 func (n *node) Servers() []uint64        { return []uint64{1, 2, 3} }
 
 func (n *node) Admit(stream.Proposal) (func(any, error), *api.Error) { return nil, nil }
-
-func (n *node) Told(s uint64, name string) json.RawMessage {
-	if name == Fences && (n.earlier || n.w.nodes[s].earlier) {
-		return nil
-	}
-	return json.RawMessage("true")
-}
 
 func (n *node) Reply(to uint64, kind peer.Kind, head, body []byte) {
 	n.queued = append(n.queued, frame{n.self, to, kind, slices.Concat(head, body)})
@@ -142,9 +133,6 @@ func (w *world) step() bool {
 
 func (w *world) deliver(i int) {
 	f := w.frames[i]
-	if f.kind == peer.KindFenced && w.nodes[f.to].earlier {
-		w.t.Fatalf("server %d does not know the frame %v", f.to, f)
-	}
 	w.frames = slices.Delete(w.frames, i, i+1)
 	r := w.nodes[f.to].router
 	if ok, err := r.Receive(f.from, f.kind, f.payload); !ok || err != nil {
@@ -357,13 +345,12 @@ func (w *world) expectFrame(want string) {
 func TestCommandFrames(t *testing.T) {
 	for outcome, err := range map[string]error{
 		"00 00010000": nil, "01": replica.ErrUnavailable, "02": replica.ErrUnknown, "03": replica.ErrOverloaded,
-		"04 0100000000000000": errNoLeader, "05": ErrNoSpace, "06": ErrGone,
+		"04 0100000000000000 0200000000000000": errNoLeader, "05": ErrNoSpace, "06": ErrGone,
 	} {
 		inWorld(t, func(w *world) {
 			w.nodes[2].router.last, w.nodes[2].router.incarnation, w.nodes[1].fails = 4, 9, err
-			w.nodes[1].earlier = true
 			w.propose(2, "a")
-			w.expectFrame("9: 0500000000000000 0700000000000000 0900000000000000 0100000000000000 0000000000000000 61")
+			w.expectFrame("55: 0500000000000000 0700000000000000 0900000000000000 0100000000000000 0000000000000000 0200000000000000 0100000000000000 61")
 			w.expectFrame("2: 0500000000000000" + outcome)
 			if !errors.Is(err, errNoLeader) {
 				w.expect("a", "a", err)
@@ -384,20 +371,6 @@ func TestFencedFrames(t *testing.T) {
 		w.step()
 		w.expect("a", "a", nil)
 	})
-}
-
-// Commands arrive, directly or relayed, whichever of sender, member and leader run an earlier version.
-func TestMixedVersions(t *testing.T) {
-	for mix := range 16 {
-		inWorld(t, func(w *world) {
-			w.nodes[1].earlier, w.nodes[2].earlier, w.nodes[4].earlier = mix&1 != 0, mix&2 != 0, mix&4 != 0
-			w.nodes[4].cutFrom = uint64(mix >> 3)
-			w.elect(1)
-			w.propose(4, "ab")
-			w.run(time.Second)
-			w.expect("ab", "ab", nil)
-		})
-	}
 }
 
 // The sender's term is wrong: its replica missed an election, or an in-memory group was reset.

@@ -12,7 +12,6 @@ package forward
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"maps"
 	"math/rand/v2"
@@ -55,9 +54,8 @@ const (
 type Network interface {
 	Self() uint64
 	Reachable(server uint64) bool
-	Responsive(server uint64) bool                   // reachable, and has sent something recently
-	Silent(server uint64) bool                       // reachable, but has sent no liveness message for a second
-	Told(server uint64, name string) json.RawMessage // the value of a feature in the server's handshake
+	Responsive(server uint64) bool // reachable, and has sent something recently
+	Silent(server uint64) bool     // reachable, but has sent no liveness message for a second
 
 	// Ask sends a frame that expects a reply. After an error nothing was sent; peer.ErrFull means that the send queue is
 	// full.

@@ -10,7 +10,7 @@ import (
 // Progress is how far a server has written its log. Each server reports its progress to its peers, which remember it
 // and send it back in every handshake. If the server's disk has less than a peer remembers, the disk was restored.
 //
-// While the cluster format is below meta.FormatIncarnations, no timeline file is written. Run is then 0, RunID
+// A joining server writes no timeline file until it has the meta group's state. Run is then 0, RunID
 // identifies the process, and peers keep the report in memory only.
 type Progress struct {
 	Run     uint64 `json:"run"`     // counts the server's starts, from 1

@@ -150,9 +150,6 @@ func (f *Joiner) do(e bootstrap.Effects, step bool) {
 	for _, address := range e.Dial {
 		f.peers.Transport.Dial(address)
 	}
-	for _, id := range e.Greet {
-		f.peers.Transport.Reconnect(id)
-	}
 	if e.Join != 0 {
 		f.requestJoin(e.Join, 0)
 	}
@@ -207,7 +204,7 @@ func (f *Joiner) ReceiveBootstrap(from uint64, payload []byte) error {
 		return errors.New("malformed bootstrap step")
 	}
 	if cluster := f.host.Identity().Cluster; cluster != 0 {
-		if a := bootstrap.Answer(cluster, &m); a != nil && (a.Step != bootstrap.StepNotice || f.peers.PeerInfo(from).Notices) {
+		if a := bootstrap.Answer(cluster, &m); a != nil {
 			f.sendJSON(from, peer.KindGenesis, a)
 		}
 		return nil
@@ -280,7 +277,7 @@ func (f *Joiner) facts() (seen bootstrap.Facts) {
 		if !g.MessagesOnly {
 			seen.Peers = append(seen.Peers, bootstrap.Peer{
 				Server:  meta.Server{ID: id, Name: g.Name, Route: g.Route, Tags: g.Tags, Format: g.Offered()},
-				Cluster: g.Cluster, Former: g.Former, Up: g.Up, Early: !g.Notices,
+				Cluster: g.Cluster, Former: g.Former, Up: g.Up,
 			})
 		}
 	}

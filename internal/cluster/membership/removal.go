@@ -66,26 +66,6 @@ func (ro *Roster) Remove(server uint64, force bool, done func(error)) {
 	})
 }
 
-// GuardsRemovals reports whether the given server's build checks for a loss of quorum before it removes a server.
-func (ro *Roster) GuardsRemovals(server uint64) bool {
-	return !ro.peers.Lacks(server, meta.FormatMembership)
-}
-
-// RemoveThrough removes a server by way of a peer that runs an older build. That peer does not check for a loss of
-// quorum, so RemoveThrough checks first, and calls refused if the check fails. Otherwise it calls delegate to forward
-// the removal to the peer. Other removals wait until delegate calls end.
-func (ro *Roster) RemoveThrough(server uint64, delegate func(end func(error)), refused func(error)) {
-	if ro.host.Ctx.Err() != nil {
-		refused(replica.ErrUnavailable)
-		return
-	}
-	ro.host.Go(func() {
-		if err := ro.guarded(server, false, func(*meta.RemovalGuard) error { return ro.wait(delegate) }); err != nil {
-			refused(err)
-		}
-	})
-}
-
 func (ro *Roster) guard(force bool) *meta.RemovalGuard {
 	g := &meta.RemovalGuard{AcceptLoss: force}
 	for _, s := range ro.host.Meta().Servers() {
@@ -96,20 +76,9 @@ func (ro *Roster) guard(force bool) *meta.RemovalGuard {
 	return g
 }
 
-// markRemoved commits the removal.
+// markRemoved commits the removal, one at a time, unless it would cause a loss of quorum. The meta group repeats that
+// check when it applies the command.
 func (ro *Roster) markRemoved(server uint64, force bool) error {
-	return ro.guarded(server, force, func(g *meta.RemovalGuard) error {
-		if !ro.peers.Understands(meta.FormatMembership) {
-			g = nil
-		}
-		return ro.propose(&meta.RemoveServer{ID: server, Guard: g})
-	})
-}
-
-// guarded calls remove if removing the server would not cause a loss of quorum. It handles one removal at a time. From
-// cluster format meta.FormatMembership on, the removal command carries a meta.RemovalGuard, and the meta group repeats
-// the check when it applies the command. In older formats this is the only check.
-func (ro *Roster) guarded(server uint64, force bool, remove func(*meta.RemovalGuard) error) error {
 	select {
 	case ro.removing <- struct{}{}:
 		defer func() { <-ro.removing }()
@@ -123,7 +92,7 @@ func (ro *Roster) guarded(server uint64, force bool, remove func(*meta.RemovalGu
 	if err := ro.host.Meta().CheckRemoval(server, g); err != nil {
 		return err
 	}
-	return remove(g)
+	return ro.propose(&meta.RemoveServer{ID: server, Guard: g})
 }
 
 // awaitVoteRemoved waits until a removed server has durably lost its vote in the meta group. A membership change

@@ -53,7 +53,7 @@ type witnessGreeting struct {
 // progressFrame is the payload of a KindProgress frame.
 type progressFrame struct {
 	Progress  host.Progress     `json:"progress"`
-	Connected map[uint64]uint64 `json:"connected"`      // the process of each server; 0 for an earlier release
+	Connected map[uint64]uint64 `json:"connected"`      // the process of each server
 	Lost      []uint64          `json:"lost,omitempty"` // Raft ids of the sender's sole replicas that are lost for good
 
 	// Removed lists the connected servers that are no longer members. One that lagged never receives that log entry.
@@ -128,7 +128,7 @@ func (w *Witness) announce() {
 func (w *Witness) greet(from peer.Hello, g *peers.Greeting) error {
 	var told witnessGreeting
 	if w.host.Options.MessagesOnly || json.Unmarshal(g.Others[witnessKey], &told) != nil {
-		return nil // Earlier releases send none.
+		return nil // Servers without JetStream send none.
 	}
 	if err := w.admitProcess(from.Server, told.Process); err != nil {
 		return err

@@ -3,7 +3,7 @@ package meta
 import "github.com/cleatkv/cleat/internal/storage"
 
 // Stream ids come from a counter, which can issue the same id twice if the meta group is restored from a disk snapshot.
-// From FormatIncarnations on, the id of a stream's Raft group therefore also has a random part. The id names the
+// From format 7 on, the id of a stream's Raft group therefore also has a random part. The id names the
 // stream's log and storage and is part of every message about the stream, so the data of two streams cannot be
 // confused.
 //
@@ -14,7 +14,7 @@ import "github.com/cleatkv/cleat/internal/storage"
 const randomBits = 32
 
 // Incarnation returns the stream's group id if the id has a random part. It returns 0 for a stream that was created
-// before FormatIncarnations.
+// before format 7.
 func (s *Stream) Incarnation() uint64 {
 	if s.Group>>randomBits == 0 {
 		return 0

@@ -8,7 +8,7 @@ import (
 )
 
 // Reservations are the account and server limits that a stream's max_bytes and replicas are checked against. A negative
-// amount means no limit, and zero allows nothing. From FormatAdmission on, meta group members check them when they
+// amount means no limit, and zero allows nothing. From format 7 on, meta group members check them when they
 // apply the command.
 type Reservations struct {
 	// Tiered is true if the account has separate limits for each replica count (tier). The limits below then apply only
@@ -83,9 +83,8 @@ func ErrNoSpace(storage api.StorageKind) *api.Error {
 	return api.ErrStorageResourcesExceeded
 }
 
-// CheckReservations checks a stream configuration against the limits before it is proposed. It returns an error if the
-// account's limits are exceeded. It also returns the servers that have no capacity for a replica, each with the reason.
-func (m *Machine) CheckReservations(account string, c *api.StreamConfig, r *Reservations) (refused *api.Error, full map[uint64]*api.Error) {
+// FullServers returns the servers that have no capacity for a replica of a stream, each with the reason.
+func (m *Machine) FullServers(account string, c *api.StreamConfig, r *Reservations) map[uint64]*api.Error {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	was, full := m.mu.streams[Key{account, c.Name}], make(map[uint64]*api.Error)
@@ -94,7 +93,7 @@ func (m *Machine) CheckReservations(account string, c *api.StreamConfig, r *Rese
 			full[id] = err
 		}
 	}
-	return m.mu.index.checkAccount(account, was, c, r), full
+	return full
 }
 
 // checkAccount refuses a stream configuration that exceeds the account's limits. It accepts an update that reserves no

@@ -51,7 +51,7 @@ type CancelPlan struct {
 	Name    string `json:"name"`
 	Group   uint64 `json:"group"`
 	Epoch   uint64 `json:"epoch"`
-	Asked   bool   `json:"asked,omitempty"` // Only members of FormatCancel know it, so it is not proposed before all are.
+	Asked   bool   `json:"asked,omitempty"` // Only members of format 5 know it, so it is not proposed before all are.
 }
 
 // PlanDone says that the group's membership is what the plan wanted.

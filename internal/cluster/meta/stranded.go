@@ -76,45 +76,6 @@ func (m *Machine) recordEarlier(old, s *Stream) {
 	s.Plan = &p
 }
 
-// Stranded returns the commands that reset an in-memory stream if a majority of its replicas is permanently gone. It is
-// used instead of Outlook and Refound while some server is below FormatRefound.
-//
-// s must be current. lost is a replica that the caller knows to be lost, or 0. up reports whether a server is
-// connected. A removed server's replicas count as gone only once it disconnects, because until then their data can
-// still be moved.
-//
-// Stranded ignores the replicas that a pending membership change adds, although they may already be voters and complete
-// a quorum. Only the Raft group knows that, so the caller must first make sure that the group has no leader.
-//
-// A stream is reset once a majority of its replicas is reported lost, but the usual ReplicaLost reports may never reach
-// that majority: no server reports a replica on a removed server, and a replica that is being moved away is not
-// counted. The returned commands therefore report the remaining replicas as lost too. All releases apply them alike.
-func (m *Machine) Stranded(s *Stream, lost uint64, up func(server uint64) bool) (reports []*ReplicaLost) {
-	if s.Config.Storage != api.MemoryStorage {
-		return nil
-	}
-	removed := func(r Replica) bool {
-		server := m.Server(r.Server)
-		return server != nil && server.Removed
-	}
-	dead := func(r Replica) bool {
-		return r.ID == lost || slices.Contains(s.Lost, r.ID) || m.Departed(r.Server, up)
-	}
-	if 2*len(without(s.Replicas, dead)) >= len(s.Replicas) {
-		return nil
-	}
-	if next := without(s.Members(), s.leaving); 2*len(without(next, removed)) <= len(next) {
-		return nil // The new group would have no quorum either.
-	}
-	for _, r := range without(s.Replicas, s.leaving) {
-		reports = append(reports, &ReplicaLost{Account: s.Account, Name: s.Config.Name, Group: s.Group, Replica: r.ID})
-	}
-	if len(s.Lost)+len(reports) <= len(s.Replicas)/2 {
-		return nil // These commands would not reset it.
-	}
-	return reports
-}
-
 // Departed reports whether a server was removed and is not connected any more.
 func (m *Machine) Departed(server uint64, up func(server uint64) bool) bool {
 	s := m.Server(server)

@@ -12,7 +12,7 @@ const (
 	kindHello Kind = 1
 	kindPing  Kind = 2
 	kindPong  Kind = 3
-	kindPart  Kind = 4 // only to a server whose Hello has Paces
+	kindPart  Kind = 4
 
 	// KindFirst is the lowest kind that is passed to the Handler.
 	KindFirst Kind = 16

@@ -316,12 +316,7 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		return err
 	}
 	t.answered(tg, h.Server)
-	l := t.linkTo(h.Server)
-	var w *window
-	if h.Paces {
-		w = l.window
-	}
-	return t.drive(ctx, tg, conn, r, l, lane, w)
+	return t.drive(ctx, tg, conn, r, t.linkTo(h.Server), lane)
 }
 
 func (t *Transport) linkTo(server uint64) *link {
@@ -339,10 +334,9 @@ func (t *Transport) linkTo(server uint64) *link {
 }
 
 // drive writes what waits in the lane's outbox, and pings, until the connection fails. The peer
-// answers pings on the same connection: one that is silent for long is as good as gone. w is nil if the peer does not
-// support pacing.
-func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *reader, l *link, lane Lane, w *window) error {
-	o := l.lanes[lane]
+// answers pings on the same connection: one that is silent for long is as good as gone.
+func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *reader, l *link, lane Lane) error {
+	o, w := l.lanes[lane], l.window
 	conn.SetDeadline(time.Time{}) // That of the greeting.
 	ctx, end := context.WithCancel(ctx)
 	defer end()
@@ -357,7 +351,6 @@ func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *rea
 	}
 	defer t.release(tg, l, lane)
 	silent := make(chan error, 1)
-	var pinged atomic.Pointer[time.Time] // of the oldest ping without a reply
 	var pongs sync.WaitGroup
 	pongs.Go(func() {
 		for {
@@ -367,13 +360,11 @@ func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *rea
 				silent <- err
 				return
 			}
-			if echo, arrived, ok := decodePong(payload); ok && w != nil {
+			if echo, arrived, ok := decodePong(payload); ok {
 				if lane == LaneRaft {
 					l.rtt.Store(int64(w.now() - echo.sent))
 				}
 				o.confirm(echo, arrived)
-			} else if at := pinged.Swap(nil); at != nil && w == nil && lane == LaneRaft {
-				l.rtt.Store(int64(time.Since(*at)))
 			}
 		}
 	})
@@ -388,8 +379,6 @@ func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *rea
 		case err := <-silent:
 			return err
 		case <-ping.C:
-			now := time.Now()
-			pinged.CompareAndSwap(nil, &now)
 			o.ping()
 		case <-o.wake:
 			// A goroutine that is about to send more does so first.

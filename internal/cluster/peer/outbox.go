@@ -25,7 +25,7 @@ type outbox struct {
 	writing bool      // somebody writes
 	epoch   uint64    // raised with each connection: a writer of an older one has no say
 	plain   tryWriter // the connection, if it can be written without blocking
-	pacer   *pacer    // nil if the peer does not support pacing: all frames are then sent in order
+	pacer   *pacer    // nil without a connection
 
 	frames, bytes int64 // see Traffic
 
@@ -39,8 +39,8 @@ func newOutbox(bound int) *outbox {
 	return o
 }
 
-// begin makes the outbox take frames for a connection, unless another one has it. w is nil if the peer does not
-// support pacing.
+// begin makes the outbox take frames for a connection, unless another one has it. Without a window, it sends all
+// frames in order.
 func (o *outbox) begin(conn net.Conn, w *window) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -151,11 +151,7 @@ func (o *outbox) crowded() bool {
 func (o *outbox) ping() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.pacer != nil {
-		o.buf = o.pacer.ping(o.buf, 0)
-	} else {
-		o.buf = appendFrame(o.buf, kindPing, func(b []byte) []byte { return b })
-	}
+	o.buf = o.pacer.ping(o.buf, 0)
 }
 
 // confirm handles a pong of the current connection, and sends the frames that waited for it.

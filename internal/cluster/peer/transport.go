@@ -74,7 +74,7 @@ type Hello struct {
 
 	RefusalCode RefusalCode `json:"refusal_code,omitempty"` // with Refused, if the reason is a Refusal
 
-	// Paces is set by a server that returns probes in its pongs and accepts frames in parts.
+	// Paces is always set, because the previous release tests it before it sends probes and frames in parts.
 	Paces bool `json:"paces,omitempty"`
 
 	// Configured is set if the dialed address is one of the caller's configured routes, and not one that it has learned.

@@ -238,7 +238,7 @@ func (b *addressBook) share() {
 	for _, l := range links {
 		if last, ok := b.sent[l.Server]; ok && last.since.Equal(l.Since) && maps.Equal(last.routes, routes) {
 			sent[l.Server] = last
-		} else if b.peers.Told(l.Server, sharesRoutes) != nil && b.send(l.Server, routes) == nil {
+		} else if b.send(l.Server, routes) == nil {
 			sent[l.Server] = sentRoutes{routes, l.Since}
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 // The meta group records a format for each server, and the cluster's format is the lowest of them. An upgraded server
 // raises its own recorded format, unless it runs with --hold-format (ADR 24). Finalizing the upgrade raises it for the
-// servers with --hold-format too. From meta.FormatIdentity on the format never falls; see meta.Machine.Floor.
+// servers with --hold-format too. The format never falls; see meta.Machine.Floor.
 
 // Understands reports whether all servers, including unreachable ones, support a format according to the meta group.
 // For a format above meta.Machine.Floor, it also returns false if a server's handshake shows that it has been

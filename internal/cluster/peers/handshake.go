@@ -18,26 +18,23 @@ type Greeting struct {
 	Former []uint64 `json:"former,omitempty"`
 	// MessagesOnly is set by servers without streams.
 	MessagesOnly bool `json:"messages_only,omitempty"`
-	// Liveness is set by servers that expect heartbeats from their peers.
+	// Liveness is set by servers with streams, which expect heartbeats from their peers.
 	Liveness bool `json:"beats,omitempty"`
-	// Commands is set by servers that keep each client's forwarded commands in order; see ADR 15.
+	// Commands, Compares and Notices are always set, because the previous release tests them.
 	Commands bool `json:"commands,omitempty"`
-	// Compares is set by servers that support the command that compares replicas; see package consistency.
 	Compares bool `json:"compares,omitempty"`
-	// Standings is set by servers that accept log position reports; see package consistency.
+	Notices  bool `json:"notices,omitempty"`
+	// Standings is set by servers with streams, which accept log position reports; see package consistency.
 	Standings bool `json:"standings,omitempty"`
-	// MetaFormat is the sender's base format (meta.FormatBase), or 0 if it cannot compare replicas of the meta group.
+	// MetaFormat is always meta.FormatBase, because the previous release tests it for equality.
 	MetaFormat int `json:"meta_format,omitempty"`
-	// MetaLatest is its format if that is above meta.FormatBase. MetaFormat stays there, since servers of that format test it for equality.
+	// MetaLatest is the format that the sender offers.
 	MetaLatest int `json:"meta_latest,omitempty"`
 	// MetaHeld is the format that it supports while it holds an earlier one. MetaLatest is then meta.FormatMin, because
 	// released servers record that field for a server that joins.
 	MetaHeld int `json:"meta_held,omitempty"`
 	// Clock is the sender's wall time in Unix nanoseconds; see host.Clock.
 	Clock int64 `json:"clock,omitempty"`
-	// Notices is set by servers that report which servers their routes reach; see package bootstrap. Older servers
-	// bootstrap a cluster only with servers that have the same Seeds.
-	Notices bool `json:"notices,omitempty"`
 	// Others holds the values that higher-level packages announce to all peers, by name.
 	Others map[string]json.RawMessage `json:"others,omitempty"`
 }

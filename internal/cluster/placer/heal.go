@@ -83,8 +83,6 @@ func (pl *Placer) heal(now time.Time) {
 		switch {
 		case s.GivenUp:
 		case slices.ContainsFunc(s.Members(), returned): // The server has returned and may be readmitted.
-		case s.Plan != nil && !pl.peers.Understands(meta.FormatRefound) && m.Stranded(s, 0, pl.peers.IsUp) != nil:
-			// With one more replica to remove, too few would be left whose reports make it begin anew; see checkByCount.
 		case s.Plan != nil:
 			if pl.healer.holdsSlot(s, pl.opts.KeepsUp, moves, now) {
 				moving++
@@ -147,7 +145,7 @@ func (pl *Placer) redirect(s *meta.Stream, member uint64) {
 	switch to, leaving := pl.Replacement(s, s.ServerOf(member)), pl.mayStay(s); {
 	case to != 0:
 		c.Add = []uint64{to}
-	case leaving.ID == 0 || !pl.peers.Understands(meta.FormatStay):
+	case leaving.ID == 0:
 		return
 	case slices.Contains(s.Lost, leaving.ID):
 		c.Add = []uint64{leaving.Server}

@@ -78,8 +78,7 @@ func (pl *Placer) eligible(cfg *api.StreamConfig, not []uint64) (fit []uint64) {
 	}
 	load, rules := m.Load(), pl.Rules(cfg)
 	for _, s := range m.Servers() {
-		// A server with an earlier version than the stream needs would apply its commands differently.
-		if !slices.Contains(not, s.ID) && rules.Accepts(s.Tags) && !pl.peers.Lacks(s.ID, meta.FormatOf(cfg)) {
+		if !slices.Contains(not, s.ID) && rules.Accepts(s.Tags) {
 			fit = append(fit, s.ID)
 		}
 	}
@@ -223,7 +222,7 @@ func (pl *Placer) Replacement(a *meta.Stream, from uint64) uint64 {
 // replica's server is unreachable.
 func (pl *Placer) MoveReplica(a *meta.Stream, member, to uint64, absent bool, done func(error)) {
 	c := &meta.ChangeReplicas{Account: a.Account, Name: a.Config.Name, Group: a.Group, Add: []uint64{to}, Remove: []uint64{member}, Absent: absent}
-	if pl.Rules(nil).UniqueTag != "" && pl.peers.Understands(meta.FormatMembership) {
+	if pl.Rules(nil).UniqueTag != "" {
 		c.IfEpoch = &a.Epoch // The choice of zone depends on the other replicas.
 	}
 	pl.groups.ProposeMeta(meta.Encode(meta.KindChangeReplicas, c), meta.Outcome(done))

@@ -77,7 +77,7 @@ const openedMax = 1000
 // recordOpened records in the meta group which unreplicated streams on this server have committed an entry. If the disk
 // is later restored from a snapshot, that record is the only evidence that they had data.
 func (pl *Placer) recordOpened() {
-	if !pl.peers.Understands(meta.FormatIdentity) || pl.groups.MetaStatus().Leader == 0 {
+	if pl.groups.MetaStatus().Leader == 0 {
 		return
 	}
 	var c meta.Opened

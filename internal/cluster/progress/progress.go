@@ -79,7 +79,7 @@ func (r Replica) UpToDate() bool { return r < Behind }
 type View struct {
 	Self  uint64
 	Own   Report
-	Peers map[uint64]Report // the recent reports; older releases send none
+	Peers map[uint64]Report // the recent reports
 	Cut   map[uint64]Cut    // by unreachable server
 
 	Lags        map[uint64]time.Duration // the apply lag of each group that is Delayed or Behind because of it

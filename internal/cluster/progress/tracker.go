@@ -40,7 +40,6 @@ type Observation struct {
 type Peer struct {
 	Server     uint64
 	Responsive bool // it is connected, and its Raft groups run
-	Reports    bool // its release sends reports and answers pings
 	Full       bool // frames wait for room on the link
 }
 
@@ -123,7 +122,7 @@ func (t *Tracker) Update(now time.Time, self uint64, o Observation) *View {
 
 	symptom, present := t.symptom(v, o)
 	t.updateFault(passed, symptom)
-	worse := t.healthyMajority.lasts(now, t.fault != None && hasHealthyMajority(v, t.fault, o.Peers), sidelineAfter)
+	worse := t.healthyMajority.lasts(now, t.fault != None && hasHealthyMajority(v, o.Peers), sidelineAfter)
 	t.sidelined = worse && (present || t.sidelined) && !o.ReportOnly
 	v.Own.Fault, v.Own.Sidelined, v.Recovering = t.fault, t.sidelined, t.fault != None && !present
 
@@ -145,7 +144,7 @@ func (t *Tracker) addPeers(now time.Time, v *View, peers []Peer) {
 		if now.Sub(s.reported) < evidenceFor {
 			v.Peers[p.Server] = s.report
 		}
-		if p.Responsive && (!p.Reports || now.Sub(s.link.answered) < silentAfter) {
+		if p.Responsive && now.Sub(s.link.answered) < silentAfter {
 			v.Own.Links = append(v.Own.Links, Link{p.Server, s.link.delay.median(), s.link.roundTrip()})
 		}
 	}
@@ -203,12 +202,9 @@ func (t *Tracker) updateFault(passed time.Duration, symptom Fault) {
 }
 
 // hasHealthyMajority reports whether a majority has no fault and a working disk. Every sidelined server has a fault, so they are
-// always a minority. A server of an older release is only assumed to be better than one that has halted.
-func hasHealthyMajority(v *View, fault Fault, peers []Peer) bool {
+// always a minority.
+func hasHealthyMajority(v *View, peers []Peer) bool {
 	return majorityOfOthers(peers, func(p Peer) bool {
-		if !p.Reports {
-			return p.Responsive && fault.Halts()
-		}
 		r := v.Peers[p.Server]
 		return r.Measured && r.sound()
 	})

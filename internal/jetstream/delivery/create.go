@@ -8,7 +8,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -217,9 +216,6 @@ func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, ans
 	c := s.Get(name)
 	existed := c != nil
 	switch {
-	case consumer.FiltersCross(&q.Config) && !s.svc.opts.Understands(meta.FormatChangeLog):
-		answer(nil, api.ErrFiltersOverlap) // A leader with an older version would count some messages twice.
-		return
 	case existed && !c.replicated:
 		answer(nil, api.ErrConsumerNameInUse)
 		return

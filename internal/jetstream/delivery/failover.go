@@ -8,7 +8,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
@@ -111,8 +110,8 @@ type watcherState struct {
 	Start     consumer.Start     `json:"Start"`
 	Delivered consumer.Mark      `json:"Delivered"`
 	Receipt   consumer.Receipt   `json:"Receipt,omitzero"`
-	View      api.View           `json:"View,omitzero"`      // zero from a release before 0.8
-	Pull      *pullClient        `json:"Pull,omitempty"`     // requires meta.FormatChangeLog
+	View      api.View           `json:"View,omitzero"` // zero from a release before 0.8
+	Pull      *pullClient        `json:"Pull,omitempty"`
 	Readable  []string           `json:"Readable,omitempty"` // Config.Readable, which Config's JSON omits
 	Created   int64              `json:"Created,omitempty"`  // the stream's creation time in Unix nanoseconds; 0 from an earlier release
 	History   string             `json:"History,omitempty"`  // the id of its history; "" from an earlier release
@@ -464,9 +463,7 @@ func (f *failover) responsible(set *Set, w *remoteWatcher, client string, now ti
 		return leads // The leader counts them.
 	}
 	if subj, _ := broker.SplitAddress(client); !set.account.Far(subj) {
-		// The client is connected to this server. A follower recreates the watcher only once all servers are upgraded,
-		// because a leader with an older version would create a duplicate.
-		return leads || set.group.Progress() == progress.Current && f.svc.opts.Understands(meta.FormatChangeLog)
+		return leads || set.group.Progress() == progress.Current // The client is connected to this server.
 	}
 	if !leads {
 		return false

@@ -7,7 +7,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
@@ -77,7 +76,7 @@ func (c *Consumer) trackPull(p *consumer.Pull, fromLeaf bool) {
 		reply, _ := broker.SplitAddress(p.Reply)
 		changed = fromLeaf || c.set.account.Far(reply)
 	}
-	if (changed || due && progressed) && c.set.svc.opts.Understands(meta.FormatChangeLog) {
+	if changed || due && progressed {
 		c.announcePuller(&client, now)
 	}
 }

@@ -43,7 +43,7 @@ func bucketWith(t testing.TB, changeLogBytes int64) *group {
 	g := &group{t: t, account: b.Account("$G"), turns: make(chan func(), 1<<16)}
 	g.service = New(Options{
 		Tenants: tenant.NewRegistry(nil),
-		Logger:  slog.New(slog.DiscardHandler), Advisories: &advisory.Publisher{Broker: b}, Understands: func(int) bool { return true },
+		Logger:  slog.New(slog.DiscardHandler), Advisories: &advisory.Publisher{Broker: b},
 		CheckLevel: func(*broker.Msg) *api.Error { return nil }, ChangeLogBytes: changeLogBytes,
 	})
 	var refused *api.Error

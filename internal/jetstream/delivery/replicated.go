@@ -1,7 +1,6 @@
 package delivery
 
 import (
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -119,7 +118,6 @@ func (s *Set) startReplicated(source *stream.Stream, e *consumer.Entry) {
 	c := &Consumer{set: s, source: source, name: e.Name(), created: e.Created, replicated: true, term: s.term}
 	if !s.begin(c, &e.Config, func(r storage.Reader) *consumer.Consumer {
 		spec := consumer.Spec{Stream: s.group.Name(), Name: e.Name(), Config: e.Config, Created: e.Created, Start: e.Start}
-		spec.MayExhaust = func() bool { return s.svc.opts.Understands(meta.FormatConsumers) }
 		if planted.AcksForgotten.On() {
 			return consumer.New(r, spec, nil, s.sched.clock.now())
 		}

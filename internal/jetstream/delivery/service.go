@@ -19,7 +19,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -48,8 +47,6 @@ type Options struct {
 
 	// CheckLevel refuses a request that requires a higher JetStream API level than the cluster supports.
 	CheckLevel func(*broker.Msg) *api.Error
-	// Understands reports whether all servers support a cluster format, which is one of the meta.Format constants.
-	Understands func(format int) bool
 }
 
 // Group is the Raft group of a stream. See cluster.Stream.
@@ -177,12 +174,8 @@ func (s *Service) Leave() {
 
 // CreateCommand returns the command that creates or updates a replicated consumer.
 func (s *Service) CreateCommand(cmd *consumer.Create) []byte {
-	if s.opts.Understands(meta.FormatCreated) {
-		cmd.Created = s.clock.now()
-	}
-	cmd.Sweep = s.opts.Understands(meta.FormatConsumers)
-	cmd.Lazy = s.opts.Understands(meta.FormatSteps)
-	cmd.Flow = cmd.Config.AckPolicy == api.AckFlowControl // Validation has refused it if a server lacks support.
+	cmd.Created, cmd.Sweep, cmd.Lazy = s.clock.now(), true, true
+	cmd.Flow = cmd.Config.AckPolicy == api.AckFlowControl
 	return stream.EncodeConsumer(stream.KindConsumer, cmd.Encode())
 }
 

@@ -2,7 +2,6 @@ package direct
 
 import (
 	"encoding/binary"
-	"encoding/json"
 	"strings"
 	"time"
 
@@ -39,7 +38,6 @@ type Cluster interface {
 	Stream(account, name string) *cluster.Stream
 
 	Tell(capability string, value any)
-	Told(server uint64, capability string) json.RawMessage
 	Handle(kind peer.Kind, f func(from uint64, payload []byte) error)
 	AskPeer(server uint64, lane peer.Lane, flow peer.Flow, kind peer.Kind, build func([]byte) []byte) error
 	SendBytes(server uint64, lane peer.Lane, kind peer.Kind, b []byte)
@@ -70,13 +68,9 @@ func NewForwarder(c Cluster, r *forward.Requests, b *broker.Broker, handler func
 //	try, returned: | attempt | length-prefixed account, stream, subject, reply, header | data |
 func (f *Forwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
 	to := cs.Route().NearestExcept(a.last)
-	reply, reach := broker.SplitAddress(m.Reply)
-	if reach != broker.ReachAll && f.cluster.Told(to, broker.KnowsAddresses) != nil {
-		reply = m.Reply
-	}
 	return to != 0 && nil == f.cluster.AskPeer(to, peer.LaneRequests, cs.Route().Flow(), peer.KindTry, func(b []byte) []byte {
 		b = a.appendTo(b)
-		for _, s := range []string{cs.Account(), cs.Name(), m.Subject, reply, string(m.Header)} {
+		for _, s := range []string{cs.Account(), cs.Name(), m.Subject, m.Reply, string(m.Header)} {
 			b = fields.AppendBytes(b, s)
 		}
 		return append(b, m.Data...)

@@ -16,7 +16,6 @@
 package dismiss
 
 import (
-	"encoding/json"
 	"log/slog"
 	"maps"
 	"slices"
@@ -58,7 +57,6 @@ type Peers interface {
 	PeerIDs() []uint64
 	WatchPeers(func(server uint64, name string, up bool))
 	Tell(capability string, value any)
-	Told(server uint64, capability string) json.RawMessage
 	Handle(kind peer.Kind, receive func(from uint64, payload []byte) error)
 	SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
 }
@@ -265,7 +263,7 @@ func (s *Service) unregistered(r *reliance, now time.Time) (missing bool) {
 			r.registering[b] = now
 		case now.Sub(at) >= grace:
 			delete(r.registering, b)
-			missing = missing || cs != nil && s.announces(cs.Leader())
+			missing = missing || cs != nil
 		}
 	}
 	return missing

@@ -55,11 +55,6 @@ func (s *Service) attach() {
 	})
 }
 
-// announces reports whether a server sends KindSessions frames. It returns true for the unknown server 0.
-func (s *Service) announces(server uint64) bool {
-	return server == 0 || server == s.opts.Peers.ServerID() || s.opts.Peers.Told(server, capability) != nil
-}
-
 // Held announces the owners of a bucket's sessions to all servers.
 func (s *Service) Held(cs *cluster.Stream, owners []broker.Owner) {
 	b, ttl := bucketOf(cs), cs.Config().SessionTTL()
@@ -122,9 +117,6 @@ func (s *Service) send(servers []uint64, head []byte, owners []broker.Owner) {
 	const ownersPerFrame = 4096
 	for some := range slices.Chunk(owners, ownersPerFrame) {
 		for _, server := range servers {
-			if !s.announces(server) {
-				continue
-			}
 			// Losing a frame is harmless. opHeld is sent periodically, and opEnded again after a reconnect and by the
 			// other replicas.
 			_ = s.opts.Peers.SendPeer(server, peer.LaneRequests, peer.KindSessions, func(b []byte) []byte {

@@ -221,7 +221,7 @@ func (b *atomicBatches) open(key batchKey, at position) (*atomicBatch, *api.Erro
 	case !b.makeRoom(key), !b.h.opts.Tenant.AtomicBatches.TakeFor(key.user, 1):
 		return nil, api.ErrAtomicTooManyInflight
 	}
-	one := &atomicBatch{user: key.user, txn: b.h.transacts()}
+	one := &atomicBatch{user: key.user, txn: b.h.bucket}
 	one.idle = time.AfterFunc(batchIdleFor, func() {
 		b.mu.Lock()
 		late := b.all[key] == one

@@ -5,22 +5,17 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// transacts reports whether the stream's atomic batches are proposed as stream.KindTxn. Otherwise they behave as on
-// nats-server, which refuses checks and api.Absent.
-func (g *Handler) transacts() bool { return g.bucket && g.opts.Understands(meta.FormatConditions) }
-
 // create proposes a single write with the condition api.Absent as a transaction, because only that command understands
 // the condition.
 func (g *Handler) create(m *broker.Msg, w *publishWaiter) {
 	switch {
-	case !g.transacts():
-		w.Done(nil, api.ErrConditionInvalid.With(api.Absent+" needs cluster format 12: upgrade all servers and finalize the upgrade"))
+	case !g.bucket:
+		w.Done(nil, api.ErrConditionInvalid.With(api.Absent+" is a condition only for the keys of a bucket"))
 	case !g.stream.Fits(proposalOf(m), 0):
 		w.Done(nil, api.ErrAccountResourcesExceeded)
 	default:
@@ -47,8 +42,6 @@ func (g *Handler) parseCheck(m *broker.Msg, h *stream.Header, at position) (c ch
 		return c, api.ErrConditionInvalid.With("a message id, a lease or a condition on the whole bucket belongs on a write, not on a check")
 	case c.subject == "" && c.condition == nil:
 		return c, nil
-	case c.ofFilter && !g.opts.Understands(meta.FormatFilterChecks):
-		return c, api.ErrConditionInvalid.With("a check of a filter needs cluster format 14: upgrade all servers and finalize the upgrade")
 	case !c.ofFilter && !stream.ValidCondition(c.condition):
 		return c, api.ErrConditionInvalid.With(header.ExpectedSubjectSeq + " must be a revision or " + api.Absent)
 	case c.subject == "":

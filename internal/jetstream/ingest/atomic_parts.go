@@ -6,7 +6,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -74,8 +73,6 @@ func (b *atomicBatches) checkPart(m *broker.Msg, at position, commit string) *ap
 		limit = m.Client.PayloadMax()
 	}
 	switch end := at.offset + uint64(len(m.Data)); {
-	case !b.h.opts.Understands(meta.FormatBareMembers):
-		return api.ErrBatchPartsHeld
 	case end > at.size:
 		return api.ErrBatchPartInvalid.With("this part of a split value extends past the value's declared size")
 	case commit != "" && end < at.size:

@@ -6,7 +6,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -15,7 +14,7 @@ import (
 // name the sender. In a bucket that is not audited, it removes any client-supplied Cleat-Writer header, so that a
 // forged one cannot look real if auditing is enabled later.
 func (g *Handler) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
-	writer := WriterFor(g.stream, cfg, m.Client, g.opts.Understands)
+	writer := WriterFor(g.stream, cfg, m.Client)
 	if writer == "" && (!g.bucket || len(m.Header) == 0) {
 		return m
 	}
@@ -36,8 +35,8 @@ func checkReadable(block []byte, dataBytes int) *api.Error {
 
 // WriterFor returns the value of api.HeaderWriter for a write, or "" if the stream is not audited. by is nil if the
 // server itself sent the write.
-func WriterFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client, understands func(format int) bool) string {
-	if !cfg.Audits() || !understands(meta.FormatAudit) {
+func WriterFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client) string {
+	if !cfg.Audits() {
 		return ""
 	}
 	if by == nil {

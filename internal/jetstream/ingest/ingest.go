@@ -41,8 +41,6 @@ type Options struct {
 	// Ephemeral is called for each write of an ephemeral key, with its writer. It may be nil.
 	Ephemeral func(*broker.Client, *cluster.Stream)
 
-	// Understands reports whether all servers support a cluster format.
-	Understands func(format int) bool
 	// CheckLevel refuses a message that requires a higher API level than the cluster supports.
 	CheckLevel func(*broker.Msg) *api.Error
 	// Disabled reports whether the account has no JetStream.
@@ -169,7 +167,7 @@ func (g *Handler) publish(m *broker.Msg) {
 		g.fast.take(m, refused)
 		return
 	}
-	if len(h.BatchID) > 0 && (cfg.AllowAtomicPublish || g.transacts()) { // Otherwise the state machine refuses it.
+	if len(h.BatchID) > 0 && (cfg.AllowAtomicPublish || g.bucket) { // Otherwise the state machine refuses it.
 		g.batches.take(m, &h, refused)
 		return
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -57,23 +56,14 @@ func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string, extended bool)
 		if _, ok := api.ParseLeaseID(id); !ok {
 			return m, api.ErrLeaseMalformed
 		}
-		if !g.enable(h) {
-			return m, api.ErrLeasesHeld
-		}
+		g.enable(h)
 		bucket, _ := kv.BucketName(h.stream.Name())
 		by := h.opts.Server.SenderOf(m)
-		switch scope, local := by.Writable(bucket).And(authz.ScopeIn(m.Header)), h.stream.Machine(); {
-		case scope == "":
-		case h.opts.Understands(meta.FormatOrigins):
+		if scope := by.Writable(bucket).And(authz.ScopeIn(m.Header)); scope != "" {
 			block = stream.WithLeaseScope(block, id, scope)
-		case h.opts.Understands(meta.FormatLeaseScopes):
-			block = stream.WithLeaseScope(block, id, scope.CaseSensitive())
-		// Before cluster format meta.FormatLeaseScopes (9), the Raft command cannot carry the sender's key permissions.
-		// They can only be checked here, against the local replica if there is one.
-		case local != nil && !local.Leases().Usable(id, scope):
-			return m, api.ErrLeaseUseDenied
 		}
-	case ephemeral && kv.OperationOf(block) == kv.Put && g.enable(h):
+	case ephemeral && kv.OperationOf(block) == kv.Put:
+		g.enable(h)
 		block = header.Set(block, api.HeaderSession, api.SessionID(m.Client.Session()))
 		if h.opts.Ephemeral != nil {
 			h.opts.Ephemeral(m.Client, h.stream)
@@ -82,20 +72,15 @@ func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string, extended bool)
 	return withHeader(m, block), nil
 }
 
-// enable turns on leases for the stream, and returns false if the cluster format does not support them. A stream that
-// was configured before the cluster supported leases ignores lease headers, so for such a stream enable proposes a
-// stream.KindLeasesOn command ahead of the caller's message.
-func (g *leaseGate) enable(h *Handler) bool {
+// enable turns on leases for the stream. A stream that was configured before format 8 ignores lease headers, so for
+// such a stream enable proposes a stream.KindLeasesOn command ahead of the caller's message.
+func (g *leaseGate) enable(h *Handler) {
 	if m := h.stream.Machine(); g.on.Load() || m != nil && m.LeasesOn() {
-		return true
-	}
-	if !h.opts.Understands(meta.FormatLeases) {
-		return false
+		return
 	}
 	h.stream.Propose(stream.EncodeLeases(stream.KindLeasesOn), cluster.WaiterFunc(func(_ any, err error) {
 		if err == nil {
 			g.on.Store(true)
 		}
 	}))
-	return true
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -40,15 +39,14 @@ func (g *Handler) trace(m *broker.Msg) *broker.Msg {
 }
 
 // try handles a trace-only message, which asks whether the stream would store it. Preconditions such as an expected
-// sequence depend on the stream's state, so try proposes a Raft command that evaluates them and stores nothing. If some
-// server does not support that command, try only validates the message with admit.
+// sequence depend on the stream's state, so try proposes a Raft command that evaluates them and stores nothing.
 func (g *Handler) try(m *broker.Msg) {
 	t := tracedMessageOf(m)
 	own, h, refused := g.admit(m, g.stream.Config())
 	switch {
 	case refused != nil:
 		t.refused(g, refused)
-	case len(h.BatchID) > 0 || !g.opts.Understands(meta.FormatTrials):
+	case len(h.BatchID) > 0:
 		t.done(g, nil, nil)
 	default:
 		g.stream.Propose(stream.EncodeTrial(own.Subject, own.Header, own.Data), &trialWaiter{g, t})

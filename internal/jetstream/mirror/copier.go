@@ -8,7 +8,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -224,9 +223,6 @@ func (c *copier) turn() (next, *api.Error) {
 	if group != c.group {
 		c.recheck()
 		c.notBefore = time.Time{}
-	}
-	if !c.records && c.to.svc.cluster.Understands(meta.FormatHistories) {
-		c.records, c.aligned = true, false
 	}
 	if needsAlign, ready := c.ready(group); !ready || needsAlign || time.Now().Before(c.notBefore) {
 		return retry, c.standingError()
@@ -539,8 +535,7 @@ func (c *copier) proposeCopy(m *storage.Message) {
 	c.offer(m.Seq)
 }
 
-// proposeUnit proposes messages that readers of a mirror must see atomically, as one Raft command. During a rolling
-// upgrade, while some server does not support that command, it proposes them one by one.
+// proposeUnit proposes messages that readers of a mirror must see atomically, as one Raft command.
 func (c *copier) proposeUnit(msgs []storage.Message) {
 	mirrored := func(m *storage.Message) *stream.Mirrored {
 		copied := &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: m.Seq, Time: m.Time, Subject: c.subject(m), Header: m.Header, Data: m.Data}
@@ -549,11 +544,9 @@ func (c *copier) proposeUnit(msgs []storage.Message) {
 	}
 	c.proposeRemovals(msgs[0].Seq)
 	c.admit(msgs...)
-	if len(msgs) == 1 || !c.to.svc.cluster.Understands(meta.FormatConsumers) {
-		for i := range msgs {
-			c.buf = stream.AppendMirrored(c.buf[:0], mirrored(&msgs[i]))
-			c.offer(msgs[i].Seq)
-		}
+	if len(msgs) == 1 {
+		c.buf = stream.AppendMirrored(c.buf[:0], mirrored(&msgs[0]))
+		c.offer(msgs[0].Seq)
 		return
 	}
 	c.buf = c.buf[:0]

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -234,10 +233,7 @@ func (p *pruner) remove(target *stream.Stream, stale []staleKey) error {
 		outcomes := make(chan error, len(keys))
 		for _, k := range keys {
 			key := &stream.Purge{Filter: k.subject, Seq: k.seq + 1}
-			purge := stream.EncodePurge(key)
-			if p.c.to.svc.cluster.Understands(meta.FormatCompaction) { // The key may change before the purge is applied.
-				purge = stream.EncodeKeyPurge(key, purge)
-			}
+			purge := stream.EncodeKeyPurge(key, stream.EncodePurge(key)) // The key may change before the purge is applied.
 			p.c.to.stream.Propose(purge, cluster.WaiterFunc(func(result any, err error) {
 				if r, ok := result.(*stream.Result); err == nil && ok && r.Err != nil {
 					err = r.Err

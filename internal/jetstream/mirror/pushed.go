@@ -367,7 +367,7 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 		return api.ErrSourceConsumerAckPolicy
 	}
 	if start := r.Delivered; !o.durable && start.Consumer == 0 {
-		judged := o.origin != nil && !o.keysOnly && (o.c.mirror || o.c.records && !o.origin.Copy) // See copier.resume.
+		judged := o.origin != nil && !o.keysOnly && (o.c.mirror || !o.origin.Copy) // See copier.resume.
 		if !judged && o.group(o.recorded) == o.recorded && start.Stream+1 < from {
 			return fmt.Errorf("the origin stream ends at sequence %d, but later messages were already copied from it", start.Stream)
 		}

@@ -20,7 +20,6 @@ import (
 type resumption struct {
 	checked   bool             // the origin continues the copy
 	origin    *api.OriginState // as of that check; nil if the origin's server reports none
-	records   bool             // the cluster supports stream.Follow
 	follow    *stream.Follow   // must be applied before anything is copied; nil if the record is current
 	following bool             // it is in flight
 
@@ -109,7 +108,7 @@ func (c *copier) resume(target *stream.Stream, from originReader) (seq uint64, e
 	}
 	outdated = c.placeFeed(&p, seq, &f.Followed) || outdated
 	c.follow = nil
-	if outdated && c.records {
+	if outdated {
 		c.follow = f
 	}
 	return seq, nil
@@ -125,7 +124,7 @@ func (c *copier) shared(p *copied) (seq uint64, exact bool) {
 		}
 	}
 	switch {
-	case o == nil || was == nil || !c.records:
+	case o == nil || was == nil:
 		if !same && p.origin > api.OriginUnknown {
 			return 0, true
 		}
@@ -142,7 +141,7 @@ func (c *copier) shared(p *copied) (seq uint64, exact bool) {
 // resumeSource returns the position of a source in its origin's current history.
 func (c *copier) resumeSource(p *copied) uint64 {
 	shared, _ := c.shared(p)
-	if o := c.origin; !c.checked && c.records && o != nil && !o.Copy {
+	if o := c.origin; !c.checked && o != nil && !o.Copy {
 		shared = min(shared, o.LastSeq) // Its disks may have been restored without a new history.
 	}
 	return min(p.seq, shared)
@@ -167,7 +166,7 @@ func (c *copier) checkMirror(target *stream.Stream, from originReader, p *copied
 	shared, exact := c.shared(p)
 	branched, short := shared != math.MaxUint64, o != nil && o.LastSeq < p.seq
 	switch {
-	case branched && (o == nil || !c.records):
+	case branched && o == nil:
 		return c.stop(stream.ErrOriginReplaced)
 	case p.seq == 0:
 		return nil
@@ -213,11 +212,9 @@ func beyondBranch(h *api.History, branch, seq uint64) *api.Error {
 
 // stopWith stops the mirror, and records the evidence. If that fails, the next check tries again.
 func (c *copier) stopWith(p *copied, history, evidence string) error {
-	if c.records {
-		c.follow = &stream.Follow{Source: c.key, Origin: p.origin, Prev: p.seq, Seq: p.seq, Followed: p.Followed}
-		c.follow.Diverged, c.follow.DivergedFrom = evidence, history
-		c.record()
-	}
+	c.follow = &stream.Follow{Source: c.key, Origin: p.origin, Prev: p.seq, Seq: p.seq, Followed: p.Followed}
+	c.follow.Diverged, c.follow.DivergedFrom = evidence, history
+	c.record()
 	return c.stop(diverged(evidence))
 }
 

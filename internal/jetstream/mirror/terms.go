@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -25,9 +24,9 @@ type terms struct {
 	recorded bool // the destination has a record, or is about to
 }
 
-// followsTerms reports whether a bucket copies a bucket, and the cluster supports stream.Origin.
+// followsTerms reports whether a bucket copies a bucket.
 func (c *copier) followsTerms() bool {
-	return c.feed.Mode != "" && c.to.svc.cluster.Understands(meta.FormatCopies)
+	return c.feed.Mode != ""
 }
 
 // originReportsTerms reports whether pages have exact deadlines, provided that followsTerms is true.

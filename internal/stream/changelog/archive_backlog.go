@@ -30,7 +30,7 @@ type byteBudget struct{ used, max uint64 }
 func (b byteBudget) spent() bool { return b.max > 0 && b.used >= b.max }
 
 // Limit lowers the budget for erasing in this log entry to step keys and records, and lets further purges wait. A step of
-// 0 keeps the rules from before meta.FormatShortSteps. Unless bytes is 0, erasing and trimming also stop once each has
+// 0 keeps the rules from before format 15. Unless bytes is 0, erasing and trimming also stop once each has
 // passed records of that size.
 func (w *Writer) Limit(step int, bytes uint64) {
 	if step > 0 {

@@ -71,10 +71,9 @@ type Acks struct {
 	again     int // pending messages delivered more than once
 	exhausted btree.Set[uint64]
 
-	withheld   *withheld   // not replicated, so always nil in the Registry
-	swept      int64       // the time of the last sweep; not replicated
-	mayExhaust func() bool // see Spec.MayExhaust
-	trackedMax int         // see Tracking.Limit; not replicated
+	withheld   *withheld // not replicated, so always nil in the Registry
+	swept      int64     // the time of the last sweep; not replicated
+	trackedMax int       // see Tracking.Limit; not replicated
 
 	journaling bool
 	journal    []byte

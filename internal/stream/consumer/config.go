@@ -270,12 +270,6 @@ func checkFilters(cfg *api.ConsumerConfig, _ *api.StreamConfig, _ Limits) *api.E
 	return nil
 }
 
-// FiltersCross reports whether some subject matches more than one of the consumer's filters.
-func FiltersCross(cfg *api.ConsumerConfig) bool {
-	var earlier subject.Disjoint
-	return slices.ContainsFunc(cfg.FilterSubjects, func(f string) bool { return earlier.Add(f) >= 0 })
-}
-
 func checkStart(cfg *api.ConsumerConfig, _ *api.StreamConfig, _ Limits) *api.Error {
 	policy := strings.ReplaceAll(cfg.DeliverPolicy.String(), "_", " ")
 	also := func(what string) *api.Error {

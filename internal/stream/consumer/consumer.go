@@ -24,8 +24,6 @@ type Spec struct {
 	First storage.Frozen
 	// Expired, if not nil, selects the messages of First that have expired and must not be delivered.
 	Expired func(*storage.Message) bool
-	// MayExhaust reports whether all servers can replay opExhaust. It matters only for a replicated consumer; nil means no.
-	MayExhaust func() bool
 	// FeedStart makes the consumer a watcher that also receives superseded revisions, if its Log is set.
 	FeedStart FeedStart
 	// Watched is set for an ordered push watcher, and Receipt if it continues at Delivered; see receipt.go.
@@ -106,7 +104,6 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		unbound:   now, lastAsked: now, returning: spec.TakenOver,
 	}
 	if acks != nil {
-		acks.mayExhaust = spec.MayExhaust
 		acks.takeOver(now)
 		acks.review(r, Filters(&c.cfg))
 	} else {

@@ -4,13 +4,7 @@ package consumer
 // not processed either, so an interest or work queue stream keeps it until it is acknowledged, terminated or removed.
 
 // giveUp ends the deliveries of an outstanding message.
-func (a *Acks) giveUp(seq uint64) {
-	kind := opExhaust
-	if a.journaling && (a.mayExhaust == nil || !a.mayExhaust()) {
-		kind = opGiveUp // Some server cannot replay opExhaust.
-	}
-	a.do(op{kind: kind, seq: seq})
-}
+func (a *Acks) giveUp(seq uint64) { a.do(op{kind: opExhaust, seq: seq}) }
 
 func (a *Acks) usedUp(u unacked) bool { return a.rule.MaxDeliver > 0 && u.count >= a.rule.MaxDeliver }
 

@@ -104,11 +104,11 @@ type Create struct {
 	Created int64 `json:"created,omitempty"`
 
 	// Sweep makes an interest stream drop the messages that no consumer wants after a change of filters. It needs
-	// meta.FormatConsumers.
+	// format 7.
 	Sweep bool `json:"sweep,omitempty"`
 
 	// Lazy leaves the search for the first message of a last_per_subject consumer on a large stream to its cursor, which
-	// runs outside the log entry. It needs meta.FormatSteps.
+	// runs outside the log entry. It needs format 12.
 	Lazy bool `json:"lazy,omitempty"`
 }
 
