@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.etcd.io/raft/v3"
@@ -100,7 +101,7 @@ func TestBlankMemberAnswers(t *testing.T) {
 		t.Fatal(err)
 	}
 	log.Close()
-	if err := (host.Identity{Server: 11, Cluster: 12, Member: 7}).Save(fs, "data"); err != nil {
+	if err := (host.Identity{Server: 11, Cluster: 12, Member: 7, Format: meta.FormatMin}).Save(fs, "data"); err != nil {
 		t.Fatal(err)
 	}
 	address := freeAddresses(t, 1)

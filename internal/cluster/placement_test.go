@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 )
 
-// A rolled-back server gets no replica of a stream that its version does not support, and no such stream is created.
+// A rolled-back server's latest handshake counts.
 func TestEarlierVersionPutBack(t *testing.T) { synctest.Test(t, testEarlierVersionPutBack) }
 
 func testEarlierVersionPutBack(t *testing.T) {

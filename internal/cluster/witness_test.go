@@ -84,18 +84,13 @@ func TestClonedDirectoryIsRefused(t *testing.T) {
 	})
 }
 
-// A server recognizes its removal by the code, and by the sentence of a release that sends no code.
+// A server recognizes its removal by the code.
 func TestRefusalOfRemovedServer(t *testing.T) {
-	for name, hello := range map[string]peer.Hello{
-		"code":     {Refused: "any text", RefusalCode: peer.RefusedRemoved},
-		"sentence": {Refused: `server "n" (id 0000000000000000) was removed from the cluster`},
-	} {
-		var fatal error
-		c := New(Options{FS: vfs.NewMem(), Name: "n", Route: &Route{}, Logger: logger(t), OnFatal: func(err error) { fatal = err }})
-		(peerHandler{c}).Refused(hello)
-		if !strings.Contains(fmt.Sprint(fatal), "before it held any data") {
-			t.Errorf("%s: %v", name, fatal)
-		}
+	var fatal error
+	c := New(Options{FS: vfs.NewMem(), Name: "n", Route: &Route{}, Logger: logger(t), OnFatal: func(err error) { fatal = err }})
+	(peerHandler{c}).Refused(peer.Hello{Refused: "any text", RefusalCode: peer.RefusedRemoved})
+	if !strings.Contains(fmt.Sprint(fatal), "before it held any data") {
+		t.Error(fatal)
 	}
 }
 

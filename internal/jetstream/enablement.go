@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// grantSubject asks another server whether an account has JetStream there. Earlier versions do not serve it.
+	// grantSubject asks another server whether an account has JetStream there.
 	grantSubject = "CLEAT.ACCOUNT.GRANT"
 
 	// grantsEvery is how often the other servers are asked about an account that lacks JetStream on this server.

@@ -38,7 +38,6 @@ const (
 const serversAssumed = 3
 
 // usageChanged is the body of the INFO request of a server that has written for the account. It makes the others count too.
-// Earlier versions ignore the body.
 const usageChanged = "changed"
 
 // quotas counts what the streams of each account hold in the whole cluster, for the account's quota on this server.

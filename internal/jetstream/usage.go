@@ -14,13 +14,13 @@ import (
 type usagePart struct {
 	*api.AccountInfoResponse
 
-	// Unreplicated has the sizes of the streams that exist only on that server, by group. Earlier versions omit it.
+	// Unreplicated has the sizes of the streams that exist only on that server, by group.
 	Unreplicated map[uint64]uint64 `json:"cleat_unreplicated,omitempty"`
 
-	// Auxiliary is the auxiliary state of the streams that the server leads. Earlier versions omit it.
+	// Auxiliary is the auxiliary state of the streams that the server leads.
 	Auxiliary auxiliaryUsage `json:"cleat_auxiliary,omitzero"`
 
-	// Deliveries is the size of the unacknowledged deliveries of the server's consumers. Earlier versions omit it.
+	// Deliveries is the size of the unacknowledged deliveries of the server's consumers.
 	Deliveries auxiliaryUsage `json:"cleat_deliveries,omitzero"`
 }
 

@@ -82,7 +82,7 @@ type Configure struct {
 	// Jump is added to the revision when a mirror is promoted to an ordinary bucket. Only old logs have it.
 	Jump uint64 `json:"jump,omitempty"`
 
-	// Branch is a history that begins with this configuration. It needs format 12, and replaces Jump.
+	// Branch is a history that begins with this configuration. It replaces Jump.
 	Branch *Branch `json:"branch,omitempty"`
 }
 

@@ -11,11 +11,10 @@ import (
 const auxUnissued = "unissued"
 
 // TimeUnissued is the Time of a Restored command without a subject that makes the stream record the skipped sequences in
-// auxUnissued; see Foreign. It needs format 11.
+// auxUnissued; see Foreign.
 const TimeUnissued = -1
 
-// skipUnissued advances the last sequence, and records that this stream never issued those in between. It needs
-// format 11.
+// skipUnissued advances the last sequence, and records that this stream never issued those in between.
 func (a *apply) skipUnissued(through uint64) error {
 	after := a.tx.State().LastSeq
 	a.tx.SetAux(auxUnissued, binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, after), through))

@@ -58,7 +58,7 @@ func (a *apply) revokeLeaseAs(body []byte, r *Result) error {
 }
 
 // WithLeaseScope appends the subjects that the sender may write (its scope) to the api.HeaderLease of a message that is
-// about to be proposed. The state machine checks the scope and removes it again. It needs format 9.
+// about to be proposed. The state machine checks the scope and removes it again.
 // Earlier formats allow only a plain id in that header, so their logs replay unchanged.
 func WithLeaseScope(block []byte, id string, scope subject.Scope) []byte {
 	return header.Set(block, api.HeaderLease, id+" "+string(scope))

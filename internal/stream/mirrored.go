@@ -20,7 +20,7 @@ type Mirrored struct {
 	Header  []byte
 	Data    []byte
 
-	// Timed means that Expires is the storage.Message.Expires of the origin. It needs format 16.
+	// Timed means that Expires is the storage.Message.Expires of the origin.
 	Timed   bool
 	Expires int64
 }

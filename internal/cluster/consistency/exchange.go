@@ -279,7 +279,7 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 	case p.right:
 		g.setDivergence(nil, what+". A majority agrees with this server and continues to serve")
 	default:
-		err := fmt.Errorf("%s. The correct history can be determined once all replicas have reported their log positions: start the servers that are down and upgrade those that run an earlier version", what)
+		err := fmt.Errorf("%s. The correct history can be determined once all replicas have reported their log positions: start the servers that are down", what)
 		g.setDivergence(err, err.Error())
 	}
 }

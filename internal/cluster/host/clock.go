@@ -88,10 +88,10 @@ func (c *Clock) Settled() bool {
 	return c.compared.Load() || time.Since(c.epoch) > clockAloneAfter
 }
 
-// AppendSample appends the local wall time to a liveness frame. Older servers ignore the extra bytes.
+// AppendSample appends the local wall time to a liveness frame.
 func (c *Clock) AppendSample(b []byte) []byte { return binary.AppendVarint(b, c.wall()) }
 
-// ReceiveSample records the wall time in a peer's liveness frame. Older servers send none.
+// ReceiveSample records the wall time in a peer's liveness frame.
 func (c *Clock) ReceiveSample(server uint64, payload []byte) {
 	if wall, n := binary.Varint(payload); n > 0 {
 		c.Observe(server, wall)

@@ -42,9 +42,9 @@ type CreateStream struct {
 	Limits  Limits           `json:"limits"`
 	// Servers are the ids of the servers that are to hold a replica.
 	Servers []uint64 `json:"servers"`
-	// Seed is random, and makes the id of the stream's group random. It needs format 7.
+	// Seed is random, and makes the id of the stream's group random.
 	Seed uint64 `json:"seed,omitempty"`
-	// Replaces is the group of a stream of the same name that is deleted if this one is created. It needs format 12.
+	// Replaces is the group of a stream of the same name that is deleted if this one is created.
 	Replaces uint64 `json:"replaces,omitempty"`
 	// Copier is recorded for the stream's origins; see Stream.Copiers. It needs FormatDefaults.
 	Copier api.Copier `json:"copier,omitzero"`
@@ -66,13 +66,13 @@ type UpdateStream struct {
 	Leave []uint64 `json:"leave,omitempty"`
 
 	// Expected, if set, are the settings from which Config has inherited. If the stream has others by now, the update is
-	// refused with ErrSettingsChanged. It needs format 11.
+	// refused with ErrSettingsChanged.
 	Expected *api.Settings `json:"expected,omitempty"`
 
-	// Base is like Expected, for the whole configuration. It needs format 12.
+	// Base is like Expected, for the whole configuration.
 	Base *api.StreamConfig `json:"base,omitempty"`
 
-	// Editor is who asked for the update, as an encoded api.Writer. It needs format 13.
+	// Editor is who asked for the update, as an encoded api.Writer.
 	Editor string `json:"editor,omitempty"`
 
 	// Copier is recorded for the origins that the update adds; see Stream.Copiers. It needs FormatDefaults.
@@ -100,7 +100,7 @@ type Limits struct {
 	StreamMemory int64 `json:"stream_memory,omitempty"`
 	BytesNeeded  bool  `json:"bytes_needed,omitempty"` // every stream must have max_bytes
 
-	// Filtered lets streams copy from each other if their filters rule out a loop. It needs format 7.
+	// Filtered lets streams copy from each other if their filters rule out a loop.
 	Filtered bool `json:"filtered,omitempty"`
 
 	// Reserve replaces the first three from format 7 on.

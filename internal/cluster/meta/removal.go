@@ -143,8 +143,8 @@ func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool
 }
 
 // checkNotRemoved refuses to place a stream on these servers if its quorum would depend on a removed server. That
-// happens when the placement races with a server removal, and the client may retry. The check is skipped until all
-// servers support FormatMembership, because older servers would accept the placement and so diverge.
+// happens when the placement races with a server removal, and the client may retry. Log entries from before
+// FormatMembership replay without the check.
 func (t serverTable) checkNotRemoved(servers []uint64) *api.Error {
 	removed := 0
 	for _, s := range t { // order: counted

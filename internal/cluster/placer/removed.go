@@ -35,7 +35,7 @@ func (pl *Placer) transferIfRemoved() {
 const claimEvery = 5 * time.Second
 
 // claimFromRemoved requests the leadership of streams that a removed server still leads, which happens if that server
-// runs an earlier version or has not learned of its removal. Only the first live replica of each stream makes the
+// has not learned of its removal. Only the first live replica of each stream makes the
 // request.
 func (pl *Placer) claimFromRemoved() {
 	if time.Since(pl.claimed) < claimEvery {

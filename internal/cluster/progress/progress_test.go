@@ -80,7 +80,7 @@ func (m *model) step(i int, s *server) {
 	o := Observation{Disk: s.disk, CPU: CPU{s.cpuTime, s.cores, s.cpuWait}, Followers: []Follower{{Mark{group, uint64(s.applied)}, s.joining}}}
 	for j := range m.servers {
 		if j != i {
-			o.Peers = append(o.Peers, Peer{uint64(j), m.linked(i, j), true, s.fullLinks})
+			o.Peers = append(o.Peers, Peer{uint64(j), m.linked(i, j), s.fullLinks})
 		}
 	}
 	s.view = s.tracker.Update(m.now, uint64(i), o)

@@ -37,7 +37,6 @@ type Options struct {
 type Cluster interface {
 	Stream(account, name string) *cluster.Stream
 	Meta() *meta.Machine
-	Understands(format int) bool
 }
 
 // Service runs the copiers of all streams.

@@ -20,7 +20,7 @@ const (
 	opSkip    opKind = 6 // everything through seq was passed without a delivery
 	opReset   opKind = 7 // start over at seq
 	opBase    opKind = 8 // changes nothing: what follows goes on from where seq-1 deliveries had been made
-	opExhaust opKind = 9 // seq is out of deliveries, and stays unacknowledged; needs format 7
+	opExhaust opKind = 9 // seq is out of deliveries, and stays unacknowledged
 )
 
 // op is one change of Acks:

@@ -108,7 +108,7 @@ type Create struct {
 	Sweep bool `json:"sweep,omitempty"`
 
 	// Lazy leaves the search for the first message of a last_per_subject consumer on a large stream to its cursor, which
-	// runs outside the log entry. It needs format 12.
+	// runs outside the log entry.
 	Lazy bool `json:"lazy,omitempty"`
 }
 
