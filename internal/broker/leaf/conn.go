@@ -31,7 +31,6 @@ const (
 )
 
 // errOldRelease refuses a cleat server that claims to check its users' requests, but passes increments on unchecked.
-// Both ends log it.
 const errOldRelease = "a server of this leaf connection runs a cleat release before 0.9; upgrade it to 0.11 or later"
 
 // conn is one leaf connection, inbound or outbound.
