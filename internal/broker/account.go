@@ -2,6 +2,7 @@ package broker
 
 import (
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -137,11 +138,19 @@ func (a *Account) Interest(to, queue string) bool {
 
 // Binds reports whether a push consumer with the given deliver subject, or Address, and deliver group has a subscriber.
 // As on nats-server, a client's wildcard does not count, here or on any other server: it observes the deliveries, but the
-// consumer must wait for its own client. The wildcard of a stream or a service import counts.
-func (a *Account) Binds(to, queue string) bool {
+// consumer must wait for its own client. Nor does that of a stream. The wildcard of a service import counts.
+func (a *Account) Binds(to, queue string) bool { return a.binds(to, queue, false) }
+
+// BindsOrStores is Binds for a consumer that may be meant to feed a stream, so a stream's wildcard counts too. A stream
+// that records inboxes is still only an observer.
+func (a *Account) BindsOrStores(to, queue string) bool { return a.binds(to, queue, true) }
+
+func (a *Account) binds(to, queue string, streams bool) bool {
 	subj, reach := SplitAddress(to)
+	streams = streams && !strings.HasPrefix(subj, "_INBOX")
 	binds := func(s *Sub) bool {
-		return (s.subject == subj || s.remote == nil && s.shadowOf == nil && s.client == nil) && reach.includes(s)
+		internal, ofStream := s.remote == nil && s.shadowOf == nil && s.client == nil, s.traces
+		return (s.subject == subj || internal && (streams || !ofStream)) && reach.includes(s)
 	}
 	r := matches.Get().(*subject.Result[*Sub])
 	defer func() {

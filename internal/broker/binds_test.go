@@ -32,7 +32,7 @@ func TestOnlyAnExactSubscriptionBinds(t *testing.T) {
 					}[way], subj, queue)
 				}
 				var changes []bool
-				defer a.WatchDeliveries("in.x", queue, func(has bool) { changes = append(changes, has) }, nil)()
+				defer a.WatchDeliveries("in.x", queue, a.Binds, func(has bool) { changes = append(changes, has) }, nil)()
 				listen(">")
 				listen("in.*")
 				if a.Binds("in.x", queue) || !a.Interest("in.x", queue) {
@@ -47,6 +47,18 @@ func TestOnlyAnExactSubscriptionBinds(t *testing.T) {
 					t.Errorf("the watch reported %v", changes)
 				}
 			})
+		}
+	}
+}
+
+func TestWildcardOfAStreamBindsNoWatcher(t *testing.T) {
+	a := New().Account("A")
+	bulk := a.Bulk()
+	bulk.SubscribeTraced("*.*", false, func(*Msg) {})
+	bulk.End()
+	for subj, feeds := range map[string]bool{"_INBOX.x": false, "orders.x": true} {
+		if a.Binds(subj, "") || a.BindsOrStores(subj, "") != feeds {
+			t.Errorf("%s: Binds is %v, and BindsOrStores %v", subj, a.Binds(subj, ""), a.BindsOrStores(subj, ""))
 		}
 	}
 }

@@ -12,7 +12,7 @@ type watch struct {
 	account *Account
 	subject string
 	queue   string
-	has     func(a *Account, subj, queue string) bool // Interest or Binds
+	has     func(subj, queue string) bool
 	fn      func(has bool)
 	doubt   func() // see WatchDeliveries; may be nil
 	dirty   atomic.Int64
@@ -25,20 +25,20 @@ type watch struct {
 // block. A call that began before cancel may still end after it. To know the state to begin with,
 // ask Interest after WatchInterest.
 func (a *Account) WatchInterest(subj, queue string, fn func(has bool)) (cancel func()) {
-	return a.watch(&watch{account: a, subject: subj, queue: queue, has: (*Account).Interest, fn: fn})
+	return a.watch(&watch{account: a, subject: subj, queue: queue, has: a.Interest, fn: fn})
 }
 
-// WatchDeliveries is WatchInterest for Binds. It also calls doubt when a subscriber may have missed messages to the subject:
-// it has subscribed again, or a message to another server was dropped. Interest need not change then, because a client's
+// WatchDeliveries is WatchInterest for Binds or BindsOrStores. It also calls doubt when a subscriber may have missed messages
+// to the subject: it has subscribed again, or a message to another server was dropped. Interest need not change then, because a client's
 // new subscription can arrive before its old one ends. doubt must neither block nor call the broker.
-func (a *Account) WatchDeliveries(subj, queue string, fn func(has bool), doubt func()) (cancel func()) {
-	return a.watch(&watch{account: a, subject: subj, queue: queue, has: (*Account).Binds, fn: fn, doubt: doubt})
+func (a *Account) WatchDeliveries(subj, queue string, binds func(subj, queue string) bool, fn func(has bool), doubt func()) (cancel func()) {
+	return a.watch(&watch{account: a, subject: subj, queue: queue, has: binds, fn: fn, doubt: doubt})
 }
 
 func (a *Account) watch(w *watch) (cancel func()) {
 	w.dirty.Store(1) // Holds reports back until the first state is known.
 	a.watches.Insert(w.subject, "", w)
-	w.last = w.has(a, w.subject, w.queue)
+	w.last = w.has(w.subject, w.queue)
 	w.report(1)
 	return func() {
 		if !w.gone.Swap(true) {
@@ -50,7 +50,7 @@ func (a *Account) watch(w *watch) (cancel func()) {
 // report looks until every raise seen so far is accounted for; seen is what the caller knows of.
 func (w *watch) report(seen int64) {
 	for {
-		if has := w.has(w.account, w.subject, w.queue); has != w.last {
+		if has := w.has(w.subject, w.queue); has != w.last {
 			w.last = has
 			if !w.gone.Load() {
 				w.fn(has)

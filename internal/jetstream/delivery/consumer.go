@@ -30,6 +30,8 @@ type Consumer struct {
 	acknowledged bool // its ack policy is not none
 	paced        bool // it reads a bucket without acknowledgements; see pace.go
 
+	binds func(subject, queue string) bool // reports whether a push consumer has a subscriber
+
 	class   broker.Class // of its deliveries
 	listing uint64       // the deliveries that are left of its listing; guarded by sending
 
@@ -236,7 +238,7 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if briefOnly && (!c.machine.Brief(t.Reader) || !c.removals.Brief()) {
 		return d, false
 	}
-	t.Interest = c.set.binds
+	t.Interest = c.binds
 	if c.machine.IsPull() {
 		t.Interest = c.set.interest // Clients collect the replies to pull requests with a wildcard.
 	}
@@ -315,7 +317,7 @@ func (c *Consumer) subscribe() {
 		subs = append(subs, a.SubscribeWide(nextPrefix+own, "", c.onNext))
 	}
 	if cfg.DeliverSubject != "" {
-		unwatch = a.WatchDeliveries(cfg.DeliverSubject, cfg.DeliverGroup, func(bool) { c.wake() }, c.doubtDeliveries)
+		unwatch = a.WatchDeliveries(cfg.DeliverSubject, cfg.DeliverGroup, c.binds, func(bool) { c.wake() }, c.doubtDeliveries)
 	}
 	if cfg.AckPolicy != api.AckNone {
 		subs = append(subs, a.SubscribeWide("$JS.ACK."+own+".>", "", c.onAck))

@@ -37,7 +37,7 @@ func (c *Consumer) Info() *api.ConsumerInfo {
 		where.Replicas = nil // Report the requested count, although the log has more copies.
 	}
 	if cfg := &i.Config; cfg.DeliverSubject != "" {
-		i.PushBound = c.set.binds(cfg.DeliverAddress(), cfg.DeliverGroup) // More current than the last turn.
+		i.PushBound = c.binds(cfg.DeliverAddress(), cfg.DeliverGroup) // More current than the last turn.
 	}
 	return i
 }

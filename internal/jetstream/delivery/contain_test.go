@@ -19,7 +19,7 @@ func TestPanicStopsOneConsumer(t *testing.T) {
 			}
 			return g.account.Binds(subject, queue)
 		}
-		g.set.interest = g.set.binds
+		g.set.interest, g.set.feeds = g.set.binds, g.set.binds
 		good, bad := g.listen("good"), g.listen("bad")
 		for _, name := range []string{"good", "bad"} {
 			q := &api.ConsumerCreateRequest{Config: api.ConsumerConfig{Name: name, DeliverSubject: name, AckPolicy: api.AckNone}}

@@ -26,6 +26,7 @@ type Set struct {
 	account  *broker.Account
 	interest func(subject, queue string) bool // account.Interest, for pull requests
 	binds    func(subject, queue string) bool // account.Binds, for push consumers
+	feeds    func(subject, queue string) bool // account.BindsOrStores
 
 	mu     sync.Mutex
 	all    map[string]*Consumer
@@ -68,7 +69,8 @@ func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
 	t := s.opts.Tenants.Get(g.Account())
 	return &Set{
 		svc: s, sched: s.schedulers.Of(t), tenant: t, group: g, host: h, account: a, interest: a.Interest, binds: a.Binds,
-		all: make(map[string]*Consumer), held: make(map[string]int),
+		feeds: a.BindsOrStores,
+		all:   make(map[string]*Consumer), held: make(map[string]int),
 	}
 }
 
@@ -290,6 +292,10 @@ func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Re
 	c.paced = !c.acknowledged && strings.HasPrefix(s.group.Name(), "KV_")
 	if c.paced {
 		c.class = watcherClass(cfg)
+	}
+	c.binds = s.binds
+	if !cfg.FlowControl { // A stream cannot answer flow control, so a consumer with it waits for a client.
+		c.binds = s.feeds
 	}
 	c.held = true // Until it is added.
 	added := false
