@@ -78,7 +78,7 @@ An export is "applied" once it has installed the current version and its --exec 
 second attempt. It is "pending" while its report is about an earlier version.
 
 An export with --watch is "offline" as soon as it stops, or at most ` + fleet.LeaseTTL.String() + ` after it is killed or cut off. A failover of the
-reports' bucket restarts that time. Single exports, those of cleat 0.8 and those without a lease are never offline.
+reports' bucket restarts that time. Single exports and those without a lease are never offline.
 
 --wait exits with 0 only if there is at least one host, and all have applied the version that was current at its start,
 or a later one; put --wait accepts only its own value. It exits with 1 as soon as a host fails on such a version. If the
