@@ -70,8 +70,8 @@ func upgradeDeclaredBuckets(t *testing.T, config string) {
 	}
 	programs, described, starts := declaringPrograms(t), map[string]string{}, map[string]uint64{}
 	start := func(through *process.Server, generations ...string) {
-		for bucket := range described {
-			whole(t, servers, "KV_"+bucket)
+		for _, s := range servers {
+			must(t, s.Poll(time.Minute, s.Healthy))
 		}
 		for name, run := range programs {
 			for _, generation := range generations {
