@@ -69,7 +69,9 @@ func TestInvalidRequestsAreTheClientsFault(t *testing.T) {
 func TestTTLAndMessage(t *testing.T) {
 	s := newSite(t, "")
 	must(s.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "A", History: 2, LimitMarkerTTL: time.Minute, Metadata: map[string]string{"cleat.audit": "true"}}))
-	s.want(400, "does not allow a TTL of 5s", "PUT A/a?ttl=5 1")
+	must(s.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "PLAIN"}))
+	s.want(400, "does not allow a TTL of 5s", "PUT PLAIN/a?ttl=5 1")
+	s.want(200, "", "PUT A/short?ttl=5 1")
 	s.want(400, "invalid ttl", "PUT A/a?ttl=1.5s 1")
 	s.want(400, "invalid message", "PUT A/a?message=a%0Ab 1")
 	s.want(200, "", "PUT A/a?ttl=90&message=on+call 1")

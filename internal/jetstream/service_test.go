@@ -142,7 +142,7 @@ func (s *server) all(subj, data string) (ms []message) {
 
 var (
 	anyTime      = regexp.MustCompile(`20\d\d-\d\d-\d\dT[0-9:.]+Z|\b\d{19}\b`) // The second is what is left of 70 years.
-	firstHistory = regexp.MustCompile(`,"cleat_applied":\{[^{}]*(\{[^{}]*\})?\}|,"cleat_history":\{"id":"\w+","cause":"create","time":"TIME","branch":0\}|,"cleat_origin":\{"history":\{[^{}]*\}[^{}]*\{[^{}]*\}\}|,"cleat_key_end_from":1\b`)
+	firstHistory = regexp.MustCompile(`,"cleat_applied":\{[^{}]*(\{[^{}]*\})?\}|,"cleat_history":\{"id":"\w+","cause":"create","time":"TIME","branch":0\}|,"cleat_origin":\{"history":\{[^{}]*\}[^{}]*\{[^{}]*\}\}|,"cleat_key_end_from":1\b|,"cleat_short_ttls":true`)
 	jsonBreak    = regexp.MustCompile(`"(config|created|state|limits|api)":`)
 )
 
