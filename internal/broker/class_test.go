@@ -71,6 +71,24 @@ func TestStopOfAWatcherDelaysNoReply(t *testing.T) {
 	}
 }
 
+func TestPythonsPongFollowsALaneThatItsUnsubscribeReleases(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := New().Account(GlobalAccount)
+		s := connectSlow(t, a, mbit, "c")
+		s.client.Bind(a, Identity{}, Traits{Lang: "python3"})
+		deliverAs(a, ClassPaced, "c", 100, 2000)
+		s.client.Pong(nil)
+		s.client.Pong(nil)
+		time.Sleep(time.Millisecond)
+		s.client.Unsubscribe("c", 0)
+		time.Sleep(pongDelay)
+		synctest.Wait()
+		if values, pongs := s.received("c"), s.received(""); len(values) != 100 || len(pongs) != 2 || pongs[0].at.Before(values[99].at) {
+			t.Errorf("%d values, and the PONGs %v", len(values), pongs)
+		}
+	})
+}
+
 // list delivers a listing as a consumer does, and returns the longest pause between its messages.
 func (s *slowSocket) list(t *testing.T, a *Account, sid string, n, size int, meanwhile func()) (longest time.Duration) {
 	t.Helper()

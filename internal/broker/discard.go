@@ -4,10 +4,48 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/wire"
 )
 
-// drainSpan is the time within which a client that drains its connection ends all of its subscriptions.
-const drainSpan = time.Second
+const (
+	// drainSpan is the time within which a client that drains its connection ends all of its subscriptions.
+	drainSpan = time.Second
+
+	// pongDelay is how long a PONG waits for the UNSUB that nats-py has written after its PING.
+	pongDelay = 50 * time.Millisecond
+)
+
+// Pong answers a PING. When nats-py drains, its PING overtakes its UNSUB, and it ignores the deliveries after the PONG. So
+// if it has lanes, the PONG waits briefly, and then follows those that an UNSUB has released.
+func (c *Client) Pong(b *Batch) {
+	if c.Traits().Lang != "python3" || !c.delayPong() {
+		c.Send(b, wire.Pong)
+	}
+}
+
+func (c *Client) delayPong() bool {
+	o := &c.out
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.pace.held == 0 {
+		return false
+	}
+	o.pace.pongs++
+	if o.pace.pongs == 1 {
+		time.AfterFunc(pongDelay, c.sendDelayedPongs)
+	}
+	return true
+}
+
+func (c *Client) sendDelayedPongs() {
+	c.out.mu.Lock()
+	n := c.out.pace.pongs
+	c.out.pace.pongs = 0
+	c.out.mu.Unlock()
+	c.Send(nil, strings.Repeat(wire.Pong, n))
+	c.Flush()
+}
 
 // endLane empties the lane of a subscription that the client has ended. A client that drains expects the deliveries before
 // the next PONG, but a watcher that stops sends the same UNSUB, and its backlog would delay the renewals of locks. So the

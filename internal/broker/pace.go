@@ -50,6 +50,7 @@ type pacer struct {
 
 	toPause  []*Sub // Client.pump must pause their watchers
 	listings listings
+	pongs    int // see Client.Pong
 }
 
 // lane is the messages that wait for one subscription.

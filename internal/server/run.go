@@ -199,7 +199,7 @@ func (c *conn) tell(open bool) {
 // pong answers a PING. After the first one that follows CONNECT, the client may be sent INFO at any
 // time; before, any INFO would break its connection attempt.
 func (c *conn) pong() {
-	c.client.Send(&c.batch, wire.Pong)
+	c.client.Pong(&c.batch)
 	c.mu.Lock()
 	first := c.mu.connected && !c.mu.async && c.connect.Protocol >= 1
 	c.mu.Unlock()

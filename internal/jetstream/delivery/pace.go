@@ -18,7 +18,7 @@ const viewAhead = 8 << 20
 
 // turnBytes returns the size of the next turn, which is 0 if the client's connection has no room. c.mu and c.sending are held.
 func (c *Consumer) turnBytes(now int64) int {
-	if !c.paced && !c.set.account.Broker().Crowded() {
+	if !c.paced && (!c.set.account.Broker().Crowded() || c.machine.Shared()) { // One slow worker must not stop the others.
 		return turnBytesMax
 	}
 	to, ahead := c.machine.Destination(), math.MaxInt

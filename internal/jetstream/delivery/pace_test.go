@@ -174,6 +174,27 @@ func TestEveryConsumerWaitsBeyondTheServersBound(t *testing.T) {
 	}
 }
 
+func TestSlowWorkerStopsNoOtherBeyondTheServersBound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := bucket(t)
+		g.initial.Name = "COPY"
+		g.account.Broker().WaitingMax = 1 << 20
+		s := g.consumeOnFullSocket(api.ConsumerConfig{})
+		s.client.Send(nil, string(make([]byte, 2<<20)))
+		s.client.Flush()
+		var received atomic.Int64
+		g.account.Subscribe("D.fast", "", func(*broker.Msg) { received.Add(1) })
+		for _, reply := range []string{"D.c", "D.fast"} {
+			g.account.Publish(nil, "$JS.API.CONSUMER.MSG.NEXT.COPY.c", reply, nil, []byte(`{"batch":500}`))
+		}
+		g.putLarge("k", 10*testValueBytes)
+		s.settled()
+		if received.Load() != 5 {
+			t.Errorf("the fast worker received %d of its 5 messages", received.Load())
+		}
+	})
+}
+
 func TestRestartAfterAPause(t *testing.T) {
 	const ms = int64(time.Millisecond)
 	for _, c := range []struct {

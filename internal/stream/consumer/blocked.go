@@ -1,5 +1,7 @@
 package consumer
 
+import "slices"
+
 // Destination returns the address of the next delivery, or "" if no message is pending or no client has asked for one.
 func (c *Consumer) Destination() string {
 	switch {
@@ -11,6 +13,11 @@ func (c *Consumer) Destination() string {
 		return c.pulls.list[0].Reply
 	}
 	return ""
+}
+
+// Shared reports whether pull requests with different reply subjects are waiting.
+func (c *Consumer) Shared() bool {
+	return slices.ContainsFunc(c.pulls.list, func(w *waiting) bool { return w.Reply != c.pulls.list[0].Reply })
 }
 
 // Perishable reports whether any pending message is outside the frozen view of the initial values. Such a message can be
