@@ -47,6 +47,7 @@ func TestDeferredCopiesMatchMemoryLong(t *testing.T) {
 func testDeferredCopies(t *testing.T, seed uint64) {
 	w := newWindowWorld(t, seed, func(t *tuning) { t.pendingBytesMax >>= seed % 3 * 2 }) // The smaller journals fill up.
 	old := w.Freeze()
+	var sweep storage.SweepStep
 	for range 400 {
 		w.change()
 		switch n := w.r.IntN(100); {
@@ -69,7 +70,7 @@ func testDeferredCopies(t *testing.T, seed uint64) {
 			w.must(err)
 		case n < 41:
 			w.crash(storage.Options{Compress: w.r.IntN(3) == 0})
-			old = w.Freeze()
+			old, sweep = w.Freeze(), nil
 		case n < 42:
 			var b bytes.Buffer
 			_, err := w.WriteSnapshot(&b)
@@ -77,6 +78,15 @@ func testDeferredCopies(t *testing.T, seed uint64) {
 			w.expect(w.Freeze())
 		case n < 43:
 			_, err := w.Reclaim(1 << 20)
+			w.must(err)
+		case n < 45: // Sweeps take their steps between the changes.
+			if sweep == nil {
+				sweep = w.BeginSweep()
+			}
+			_, done, err := sweep(1 << 30)
+			if done || errors.Is(err, storage.ErrSweepPinned) {
+				sweep, err = nil, nil
+			}
 			w.must(err)
 		case n < 48:
 			w.expect(w.Freeze())

@@ -155,10 +155,7 @@ func (e *Engine) become(fresh *Engine, swap func(publish func())) error {
 
 	c := &checkpoint{e: e, v: old, took: changes{erase: erase}}
 	err := c.erase()
-	for _, b := range old.blocks {
-		b.doomed.Store(true)
-		b.release()
-	}
+	e.doom(old.blocks)
 	if e.index != nil {
 		e.index.remove()
 	}

@@ -37,6 +37,9 @@ type Option func(*Store)
 // Releases before 0.4 cannot read that layout.
 func WithPaging(allowed func() bool) Option { return func(s *Store) { s.tuning.paging = allowed } }
 
+// WithBeforeDurable sets a function that runs after a checkpoint has chosen its commits, and before they become durable.
+func WithBeforeDurable(fn func()) Option { return func(s *Store) { s.tuning.beforeDurable = fn } }
+
 // WithReport sets the callback for damage that does no harm, for the operator. It must not block.
 func WithReport(fn func(string)) Option { return func(s *Store) { s.report = fn } }
 

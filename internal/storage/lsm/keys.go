@@ -25,6 +25,7 @@ import (
 //
 //	name 'N'     | name of an engine                      -> its number 8, big endian
 //	last 'L'     |                                        -> the number given out last 8, big endian
+//	dropped 'D'  | number 8, big endian                   -> nothing; its keys are deleted, and their bytes await a sweep
 //
 // Integers in values are little endian, "uv" is an unsigned varint.
 const (
@@ -36,8 +37,9 @@ const (
 	kindAux     = 'A'
 	kindErased  = 'X'
 
-	kindName = 'N'
-	kindLast = 'L'
+	kindName    = 'N'
+	kindLast    = 'L'
+	kindDropped = 'D'
 )
 
 // keyed is the number of an engine, and makes its keys.

@@ -60,6 +60,10 @@ func TestEngineDropAtomic(t *testing.T)           { storagetest.DropAtomic(t, ki
 func TestEngineScrubFindsDamage(t *testing.T)     { storagetest.ScrubFindsDamage(t, kind) }
 func TestEngineSnapshotIngestAtomic(t *testing.T) { storagetest.SnapshotIngestAtomic(t, kind) }
 
+func TestSweepRemovesValues(t *testing.T) { storagetest.SweepRemovesValues(t, kind) }
+func TestSweepRemovesStates(t *testing.T) { storagetest.SweepRemovesStates(t, kind) }
+func TestSweepWaits(t *testing.T)         { storagetest.SweepWaits(t, kind) }
+
 func TestEngineDurableAppliedNeverAhead(t *testing.T) {
 	storagetest.DurableAppliedNeverAhead(t, kind, 80)
 }

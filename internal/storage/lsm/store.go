@@ -50,6 +50,9 @@ type database struct {
 	bulk    *bulkSpans
 	sending atomic.Int32 // calls of WriteSnapshot in progress
 
+	snapshots openSnapshots
+	onDropped func()
+
 	failedSqueezes atomic.Uint64 // consecutive
 
 	mu struct {
@@ -66,6 +69,8 @@ type options struct {
 	memTableBytes uint64
 	fatal         func(error)
 	report        func(string)
+	beforeDurable func()
+	dropped       func()
 }
 
 // The defaults of WithCache and WithMemTable.
@@ -91,6 +96,12 @@ func WithFatal(fn func(error)) Option { return func(o *options) { o.fatal = fn }
 // again. Without it they go to the default log.
 func WithReport(fn func(string)) Option { return func(o *options) { o.report = fn } }
 
+// WithBeforeDurable sets a function that runs after a flush has chosen its commits, and before they become durable.
+func WithBeforeDurable(fn func()) Option { return func(o *options) { o.beforeDurable = fn } }
+
+// WithDropped sets a function that is called when Store.BeginSweep has new work. It must not block.
+func WithDropped(fn func()) Option { return func(o *options) { o.dropped = fn } }
+
 // format is raised only once no server runs a release that does not know it.
 const format = pebble.FormatValueSeparation
 
@@ -112,6 +123,11 @@ func (d *database) options(o options) *pebble.Options {
 				if info.Err == nil && d.end.reason() == nil {
 					d.flushes.Add(1)
 					d.bulk.flushed()
+				}
+			},
+			TableCreated: func(pebble.TableCreateInfo) { // Unlike FlushBegin, it runs without Pebble's lock.
+				if o.beforeDurable != nil {
+					o.beforeDurable()
 				}
 			},
 			CompactionEnd:  d.compactionEnded,
@@ -137,6 +153,7 @@ func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 	o := options{
 		cacheBytes:    CacheBytes, // Memtables, two of them while one is flushed, take their part of it.
 		memTableBytes: MemTableBytes,
+		dropped:       func() {},
 		fatal:         func(err error) { slog.Error("Storage database failed", "dir", dir, "error", err) },
 		report:        func(text string) { slog.Error("Storage background operation failed", "dir", dir, "error", text) },
 	}
@@ -147,7 +164,7 @@ func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 		return nil, err
 	}
 	d := &database{fs: fs, dir: dir, cache: pebble.NewCache(o.cacheBytes), floor: newFloor(fs, dir), end: newEnding(o.fatal)}
-	d.bulk = newBulkSpans(o.memTableBytes)
+	d.bulk, d.onDropped = newBulkSpans(o.memTableBytes), o.dropped
 	defer d.cache.Unref() // The database holds it from here on.
 	if err := d.check(o); err != nil {
 		return nil, err
@@ -338,19 +355,25 @@ func (d *database) flush() error {
 	return d.end.reason()
 }
 
-// erase removes all keys of a number, durably. Pebble's Excise would do it at once, but takes a block
-// that it cannot read for the end of a table, and then drops what other engines have in it.
+// erase removes all keys of a number, durably, and leaves their bytes to a sweep.
 func (d *database) erase(k keyed) error {
+	if err := d.deleteAll(k); err != nil {
+		return err
+	}
+	d.onDropped()
+	return d.flush()
+}
+
+// deleteAll deletes all keys of a number. Pebble's Excise would do it at once, but takes a block that it cannot read for
+// the end of a table, and then drops what other engines have in it.
+func (d *database) deleteAll(k keyed) error {
 	lower, upper := k.all()
 	b := d.NewBatch()
 	defer b.Close()
-	if err := b.DeleteRange(lower, upper, nil); err != nil {
+	if err := errors.Join(b.DeleteRange(lower, upper, nil), b.Set(keyed(0).seq(kindDropped, uint64(k)), nil, nil)); err != nil {
 		return err
 	}
-	if err := d.apply(b); err != nil {
-		return err
-	}
-	return d.flush()
+	return d.apply(b)
 }
 
 // discard removes all keys of an engine that is no more.

@@ -77,6 +77,8 @@ func (h *history) background(e storage.Engine) error {
 		if h.rng.IntN(2) == 0 {
 			return e.InstallSnapshot(&b, nil)
 		}
+	case n < 13:
+		return sweep(e)
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package storagetest
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"testing"
 
@@ -47,6 +48,8 @@ func metamorphic(t *testing.T, k Kind, seed uint64, changes int) {
 			if _, err = e.WriteSnapshot(&b); err == nil && w.rng.IntN(4) == 0 {
 				err = e.InstallSnapshot(&b, nil)
 			}
+		case n == 7:
+			err = errors.Join(sweep(e), sweep(s.store))
 		}
 		if err != nil {
 			t.Fatalf("after change %d: %v", i, err)
