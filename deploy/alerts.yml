@@ -151,6 +151,13 @@ groups:
         annotations:
           summary: "The mirror or a source of {{ $labels.stream_name }} in account {{ $labels.account }} has stopped copying"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatmirrorstopped
+      - alert: CleatSweepOverdue
+        expr: cleat_sweep_overdue > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Purged values are still on the disk of {{ $labels.instance }} ({{ $labels.reason }})"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatsweepoverdue
       - alert: CleatClockSkew
         expr: abs(cleat_clock_skew_seconds) > 0
         for: 5m

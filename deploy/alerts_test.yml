@@ -12,6 +12,7 @@ tests:
       - { series: 'storage_disk_free_bytes{instance="a"}', values: '50x40' }
       - { series: 'storage_disk_size_bytes{instance="a"}', values: '100x40' }
       - { series: 'storage_disk_full{instance="a"}', values: '0x40' }
+      - { series: 'cleat_sweep_overdue{instance="a",reason="disk_full"}', values: '0x40' }
       - { series: 'cleat_clock_skew_seconds{instance="a"}', values: '0x40' }
       - { series: 'cleat_streams_lost{instance="a"}', values: '0x40' }
       - { series: 'raft_groups_stopped{instance="a"}', values: '0x40' }
@@ -186,6 +187,16 @@ tests:
           - { labels: '{alertname="CleatReplicaBehind"}', value: 1 }
           - { labels: '{alertname="CleatSlowDisk"}', value: 1 }
           - { labels: '{alertname="CleatSlowWrites"}', value: 1 }
+  - name: a sweep is overdue
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'cleat_sweep_overdue{reason="disk_full"}', values: '1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatSweepOverdue"}', value: 1 }
   - name: a clock is behind
     interval: 30s
     input_series:

@@ -34,7 +34,7 @@ const policy = `
 
 	# Storage. ENGINES stands for the three engines.
 	subject < storage < storage/search < storage/index < ENGINES;
-	ENGINES, sys/disk, sim/simfs, test/effort < storage/storagetest;
+	ENGINES, sys/disk, sim/simfs, test/effort, test/residue < storage/storagetest;
 
 	# The machine: syncs and sockets.
 	sys/aio < sys/disk;

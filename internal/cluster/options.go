@@ -108,6 +108,9 @@ type Options struct {
 	// default.
 	LogKept uint64
 
+	// SweepSpeedup, if above 1, divides the times of sweeps, for simulations.
+	SweepSpeedup int
+
 	// TimeoutOnly is replica.Config.TimeoutOnly, for simulations.
 	TimeoutOnly bool
 

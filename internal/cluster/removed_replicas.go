@@ -95,7 +95,9 @@ func (rc *reconciler) deleteReplicas(was *meta.Stream) error {
 		if l.kind == storeFile && rc.c.Records.Get(l.name).State.KeepsStorage() {
 			remove = rc.c.stores.keepAside
 		}
-		if err := remove(l); err != nil {
+		err := remove(l)
+		rc.c.stores.sweeps.noteRemoval()
+		if err != nil {
 			return err
 		}
 	}

@@ -124,6 +124,9 @@ func (in *inbound) stage(machine stager) (storage.Staged, *pb.Message, error) {
 		staged.Discard()
 		return nil, nil, err
 	}
+	if in.g.stream != nil {
+		in.g.c.stores.sweeps.noteSnapshot(in.g.id, staged.Applied().Index)
+	}
 	return staged, m, nil
 }
 

@@ -19,6 +19,7 @@ type Stats struct {
 	ClockSkew          time.Duration // see Cluster.ClockSkew
 
 	Progress progress.Server
+	Sweep    SweepStatus
 
 	ReadLeases ReadLeaseStats
 }
@@ -38,7 +39,7 @@ type GroupStats struct {
 func (c *Cluster) Stats() Stats {
 	f := Stats{Progress: c.Progress(), ClockSkew: c.ClockSkew(), ReadLeases: readLeaseStats(&c.leaseStats)}
 	if c.Meta() != nil { // The log is opened before the meta group, and a server that has not joined has neither.
-		f.Log = c.Log.Stats()
+		f.Log, f.Sweep = c.Log.Stats(), c.SweepStatus()
 	}
 	f.DiskSize, f.DiskFree = c.upkeep.room.DiskBytes(), c.upkeep.room.DiskFreeBytes()
 	for _, g := range c.groups() {

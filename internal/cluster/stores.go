@@ -28,20 +28,23 @@ import (
 type stores struct {
 	host   *host.Host
 	byKind map[storeKind]storage.Store // nil until they are opened
+	rocks  atomic.Pointer[lsm.Store]   // byKind[storeRocks], for any goroutine
+	sweeps *sweepQueue
 
 	newest map[storeKind]map[wal.GroupID]uint64 // newestReplicas of each store, when it was first needed
 
 	dropBacklog atomic.Int64 // the space that an unfinished drop of a rocksdb replica needs; any goroutine may read it
 }
 
-// openStores opens every kind of store below dir. report receives warnings for the operator, and paging says
-// whether retained revisions may be kept on disk.
-func openStores(fsys vfs.FS, dir string, report func(string), paging func() bool) (map[storeKind]storage.Store, error) {
+// openStores opens every kind of store below dir. report receives warnings for the operator, beforeDurable runs
+// before each checkpoint, and paging says whether retained revisions may be kept on disk.
+func openStores(fsys vfs.FS, dir string, report func(string), beforeDurable func(), paging func() bool) (map[storeKind]storage.Store, error) {
 	inMemory := memory.NewStore()
 	inMemory.Pressure = memoryPressure
 	all := map[storeKind]storage.Store{storeMemory: inMemory}
 	for kind, sub := range map[storeKind]string{storeMeta: host.MetaDir, storeFile: host.StreamsDir} { // order: independent opens
-		s, err := filelog.OpenStore(fsys, filepath.Join(dir, sub), filelog.WithReport(report), filelog.WithPaging(paging))
+		s, err := filelog.OpenStore(fsys, filepath.Join(dir, sub), filelog.WithReport(report), filelog.WithPaging(paging),
+			filelog.WithBeforeDurable(beforeDurable))
 		if err != nil {
 			return nil, err
 		}
@@ -65,7 +68,22 @@ func (st *stores) get(kind storeKind) (storage.Store, error) {
 		return nil, fmt.Errorf("open the database of rocksdb buckets: %w", err)
 	}
 	st.byKind[kind] = s
+	st.rocks.Store(s)
 	return s, nil
+}
+
+// openForSweep opens the database if a sweep may have to clean it, because its last replica may be gone.
+func (st *stores) openForSweep() error {
+	if !st.sweeps.removals() || !st.hasRocks() {
+		return nil
+	}
+	_, err := st.get(storeRocks)
+	return err
+}
+
+func (st *stores) hasRocks() bool {
+	_, err := st.host.Options.FS.Stat(filepath.Join(st.host.Options.Dir, host.RocksDir))
+	return err == nil
 }
 
 // mayHaveSuccessor reports whether this server had begun a later replica of the group before it was started, or cannot tell. The log
@@ -119,9 +137,10 @@ func (st *stores) replicas(kind storeKind, more ...string) (all []storedReplica,
 	return all, err
 }
 
-func (st *stores) openRocks() (storage.Store, error) {
+func (st *stores) openRocks() (*lsm.Store, error) {
 	heap := quota.ReadHeap()
 	return lsm.OpenStore(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.RocksDir), lsm.WithReport(st.host.Warn), lsm.WithFatal(st.host.DiskFailed),
+		lsm.WithBeforeDurable(st.sweeps.save), lsm.WithDropped(st.sweeps.noteRemoval),
 		lsm.WithCache(heap.CacheBytes(lsm.CacheBytes, 20)), lsm.WithMemTable(uint64(heap.CacheBytes(lsm.MemTableBytes, 4))))
 }
 
@@ -249,12 +268,10 @@ func (st *stores) keepSegment(l *local, cause error) error {
 // only if database is true.
 func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) ([]storedReplica, error) {
 	all, err := st.replicas(storeFile)
-	if err == nil && database {
-		if _, absent := st.host.Options.FS.Stat(filepath.Join(st.host.Options.Dir, host.RocksDir)); absent == nil {
-			var more []storedReplica
-			more, err = st.replicas(storeRocks)
-			all = append(all, more...)
-		}
+	if err == nil && database && st.hasRocks() {
+		var more []storedReplica
+		more, err = st.replicas(storeRocks)
+		all = append(all, more...)
 	}
 	return slices.DeleteFunc(all, func(r storedReplica) bool { return known[r.group] }), err
 }

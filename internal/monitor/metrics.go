@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/config"
@@ -176,6 +177,11 @@ func (m collector) collectRaft(out emit) {
 	gauge("cleat_server_link_broken", "1 if the server cannot reach a server that its peers reach", boolean(f.Progress.Partitioned))
 	if js := m.src.JetStream; js != nil {
 		gauge("storage_disk_full", "1 if the server refuses new values because its disk is full", boolean(js.Warnings().DiskFull))
+		gauge("cleat_sweep_pending_seconds", "Age of the oldest purge whose values may still be on this server's disk; 0 if there is none", f.Sweep.Pending.Seconds())
+		for _, cause := range cluster.SweepCauses {
+			out("cleat_sweep_overdue", "1 if purged values are on disk for longer than promised, for this reason", boolean(f.Sweep.Overdue == cause),
+				[]string{"server_id", "reason"}, []string{m.src.ServerID, string(cause)})
+		}
 		gauge("cleat_streams_lost", "Streams that are lost, or have no replica reachable from this server", float64(len(js.Lost())))
 	}
 

@@ -127,6 +127,9 @@ func (h nodeHealth) warnings(q monitor.HealthQuery) (all []monitor.HealthWarning
 	for _, s := range n.cluster.RebuildShortages() {
 		all = append(all, monitor.HealthWarning{Type: monitor.HealthRebuild, Bytes: s.Bytes, OutdatedBytes: s.Outdated, Warning: s.String()})
 	}
+	if sweep := n.cluster.SweepStatus(); sweep.Overdue != "" {
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthSweep, Warning: sweep.Warning})
+	}
 	if err := n.cluster.Impairment(); err != nil && n.cluster.MetaHealthy() == nil {
 		all = append(all, monitor.HealthWarning{Type: monitor.HealthProgress, Warning: err.Error()})
 	}

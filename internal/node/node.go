@@ -86,6 +86,7 @@ type World struct {
 	LogKept uint64
 
 	ShardsPerAccount int  // see cluster.Options
+	SweepSpeedup     int  // see cluster.Options
 	TimeoutOnly      bool // see cluster.Options
 
 	// Supervised makes Run return cluster.ErrRestart instead of restarting the server itself.

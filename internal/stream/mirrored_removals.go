@@ -68,7 +68,7 @@ func (a *apply) mirrorRemoval(subj string, seq uint64, single, purged bool) erro
 	why := reason{reported: true}
 	switch newest := newestIn(a.tx, subj); {
 	case purged:
-		why.cause = byPurge
+		why.cause, a.purged = byPurge, true
 		defer a.erasing(subj, seq, single)()
 	case single:
 	case newest.Seq == 0 || newest.Seq > seq && a.set.keepsOwnHistory():

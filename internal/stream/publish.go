@@ -350,6 +350,7 @@ func (p *publish) put(a *apply, msg *storage.Message) (err error) {
 	a.account(msg, 1)
 	a.moved.stored += msg.Size()
 	a.s.large.stored(msg.Size())
+	a.purged = a.purged || (p.rollup != rollupNone || len(p.parsed.Rollup) > 0) && isExplicitPurge(p.header)
 	a.indexStored(msg, p.prior.Last)
 	if tx, ok := a.tx.(storage.Overwriter); ok && p.prior.Msgs == 1 && p.rollup == rollupNone && a.set.Config.MaxMsgsPerSubject == 1 {
 		a.s.events = append(a.s.events, Event{Seq: p.prior.Last, Subject: p.name, Removed: true})

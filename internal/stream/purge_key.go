@@ -36,6 +36,7 @@ func (a *apply) applyKeyPurge(body []byte, r *Result) (err error) {
 	if refused != nil || len(command) == 0 {
 		return a.execute(command, r)
 	}
+	a.purged = true // Even if nothing is left to remove, earlier values may be on disk.
 	newest := newestIn(a.tx, p.Filter)
 	live := newest.Seq != 0 && !header.IsMarker(newest.Header)
 	marker := newest.Seq

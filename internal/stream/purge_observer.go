@@ -34,3 +34,14 @@ func (s purgeObservers) notify(r storage.Reader, filters []string) {
 		}
 	}
 }
+
+// OnPurge sets a function that is called before the engine commits a log entry that purges a key or the stream, repeats
+// such a purge in a copy, or continues to erase the retained values of one. fn must not block. Call OnPurge before Apply.
+func (s *Stream) OnPurge(fn func(index uint64)) { s.onPurge = fn }
+
+func (a *apply) reportPurge(index uint64) {
+	w := a.s.window.Load()
+	if a.s.onPurge != nil && (a.purged || len(a.purges) > 0 || w != nil && w.Erasing()) {
+		a.s.onPurge(index)
+	}
+}

@@ -21,6 +21,7 @@ const (
 	DamagedDir  = "damaged" // health records and quarantined replicas
 	GenesisFile = "genesis" // the accepted bootstrap proposal
 	SeenFile    = "peers"   // the log positions that peers have reported
+	SweepFile   = "sweeps"  // the replicas whose purged values may still be on disk
 	RemovedMark = "removed" // the server must join under a new id
 
 	// Present only during a recovery.
@@ -60,7 +61,7 @@ func Owns(name string) bool {
 	}
 	switch strings.TrimSuffix(name, ".new") {
 	case IdentityFile, GenesisFile, CopiesDir, "watchers", RecoveryMark, WALDir, WALOld, MetaDir, StreamsDir, RocksDir, DamagedDir, SnapshotDir,
-		RemovedMark, timelineFile, SeenFile, losses.File, "repair", "lock":
+		RemovedMark, timelineFile, SeenFile, SweepFile, losses.File, "repair", "lock":
 		return true
 	}
 	return false

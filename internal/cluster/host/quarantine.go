@@ -15,7 +15,7 @@ import (
 // is put aside they show that something is left to be. doubt is why the disk could not say it of some of them.
 func belongings(fsys vfs.FS, dir string) (names []string, doubt, err error) {
 	for _, name := range []string{
-		WALDir, WALFresh, WALOld, MetaDir, StreamsDir, RocksDir, DamagedDir, SnapshotDir, CopiesDir, GenesisFile, IdentityFile, RemovedMark,
+		WALDir, WALFresh, WALOld, MetaDir, StreamsDir, RocksDir, DamagedDir, SnapshotDir, SweepFile, CopiesDir, GenesisFile, IdentityFile, RemovedMark,
 	} {
 		path := filepath.Join(dir, name)
 		info, err := fsys.Stat(path)
