@@ -131,7 +131,7 @@ func (h *host) begin() {
 	h.mu.Unlock()
 	o := node.Options{
 		Flags: h.flags, Config: h.config, Log: node.Log{Logger: slog.New(slog.NewTextHandler(&prefixed{l}, &slog.HandlerOptions{Level: &h.w.level}))},
-		World: node.World{FS: h.disk, WallClock: h.clock.now, LeaseClock: h.leaseClock(), ListenOn: l.port.Listen, Dial: h.w.names.resolving(l.port.Dial), Opened: l.opened, Supervised: !h.restarts, LogKept: h.logKept, ShardsPerAccount: h.shards, TimeoutOnly: h.released},
+		World: node.World{FS: h.disk, WallClock: h.clock.now, LeaseClock: h.leaseClock(), ListenOn: l.port.Listen, Dial: h.w.names.resolving(l.port.Dial), Opened: l.opened, Supervised: !h.restarts, LogKept: h.logKept, ShardsPerAccount: h.shards, TimeoutOnly: h.released, SweepSpeedup: h.w.sweepSpeedup},
 	}
 	go func() {
 		err := node.Run(ctx, o)

@@ -98,6 +98,7 @@ func simulate(t *testing.T, seed uint64) (passed time.Duration) {
 	synctest.Test(t, func(*testing.T) {
 		seedRuntime(seed)
 		w = newWorld(seed, *servers)
+		w.sweepSpeedup = sweepSpeedupOf(seed)
 		w.spread()
 		w.run()
 		passed = time.Since(w.begun)
@@ -144,6 +145,8 @@ type world struct {
 	level slog.LevelVar
 	onLog atomic.Pointer[func(line []byte)] // if set, it sees what the servers log
 	lives atomic.Int64
+
+	sweepSpeedup int // see secrets_test.go
 
 	unlucky         atomic.Pointer[host] // see disks_test.go
 	bulkWrites      atomic.Bool          // fillRepeatedly is running

@@ -53,6 +53,7 @@ func startServer(fs vfs.FS, log *journal) (*server, error) {
 	})
 	s.cluster = cluster.New(cluster.Options{
 		FS: fs, Dir: "data", Name: "S1", Hooks: s.service, Logger: logger,
+		SweepSpeedup: 5, // A sweep then fits into one wait for checkpoints.
 		OnFatal: func(err error) { s.fatal <- err },
 	})
 	if err := s.cluster.Start(); err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/purges"
 )
 
 var pauseFor = flag.Duration("pause", 4*time.Second, "how long a stopped server of a cluster stays stopped")
@@ -24,6 +25,7 @@ func TestChaosClusterKill(t *testing.T) {
 	for _, replicas := range []int{2, 3} {
 		memory = append(memory, process.StartMemoryLoad(t, newSession(t, f.servers[0]).js, replicas))
 	}
+	secrets := purges.Start(t, newSession(t, f.servers[0]).js, 3)
 	var pauses []time.Duration
 	for kill := range *kills {
 		f.calm()
@@ -48,6 +50,9 @@ func TestChaosClusterKill(t *testing.T) {
 	t.Logf("writes resumed, %s", spread(pauses))
 	p.everywhere("after the last kill")
 	f.judge()
+	if !testing.Short() {
+		secrets.Verify(f.servers...)
+	}
 }
 
 // TestChaosClusterPause stops the leader for a while, as a debugger or a machine that is being moved does,

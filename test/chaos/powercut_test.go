@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/purges"
 )
 
 var cuts = flag.Int("cuts", 20, "how often the power is cut")
@@ -39,6 +40,7 @@ func TestPowerCut(t *testing.T) {
 	books := []*ledger.Ledger{ledger.New("file"), ledger.New("rocksdb")}
 	stop := startLoad(t, server, books)
 	memory := process.StartMemoryLoad(t, newSession(t, server).js, 1)
+	secrets := purges.Start(t, newSession(t, server).js, 1)
 	made := newFounder(t, server)
 	stopFounder := made.start()
 
@@ -46,6 +48,9 @@ func TestPowerCut(t *testing.T) {
 	var slowest time.Duration
 	for cycle := range *cuts {
 		time.Sleep(cutAfterMin + time.Duration(random.Int63n(int64(cutAfterMax-cutAfterMin))))
+		if cycle%10 == 1 { // A sweep starts 20 s after the server, and ends about 13 s later.
+			time.Sleep(19*time.Second + time.Duration(random.Int63n(int64(14*time.Second))))
+		}
 		journal := journalLost
 		if random.Intn(4) == 0 {
 			journal = journalFlushed
@@ -77,6 +82,7 @@ func TestPowerCut(t *testing.T) {
 	}
 	stop()
 	stopFounder()
+	secrets.Verify(server)
 
 	total := map[ledger.Outcome]int{}
 	for _, book := range books {

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/ledger"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/purges"
 	"github.com/cleatkv/cleat/test/wait"
 )
 
@@ -30,6 +31,7 @@ func TestWellUsedDisks(t *testing.T) {
 			s := newSite(t, engine, 4, nil)
 			holders, spare := s.byUse()
 			memory := process.StartMemoryLoad(t, s.connect(s.URLs(0)), 3)
+			secrets := purges.Start(t, s.connect(s.URLs(0)), 3)
 			s.leaveFree(wellUsed, s.Servers...)
 			s.scaleUp(spare) // First, because a replica is otherwise rebuilt on the spare server.
 			s.verify(spare)
@@ -42,6 +44,7 @@ func TestWellUsedDisks(t *testing.T) {
 
 			s.freeFullDisks()
 			memory.Verify()
+			secrets.Verify(s.Servers...)
 			s.stop()
 			for _, server := range s.Servers {
 				s.verify(server)

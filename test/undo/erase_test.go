@@ -1,17 +1,15 @@
 package undo
 
 import (
-	"bytes"
 	"crypto/rand"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/purges"
 	"github.com/cleatkv/cleat/test/wait"
 )
 
@@ -22,24 +20,10 @@ const erasureUsers = `accounts {
 system_account: SYS
 no_auth_user: app`
 
-// documented returns the n commands in a section of the page.
-func documented(t *testing.T, heading string, n int) (commands []string) {
-	page := string(must(os.ReadFile(filepath.Join(must(process.Root()), "docs", "undo.md"))))
-	_, section, _ := strings.Cut(page, "### "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n#")
-	for _, m := range regexp.MustCompile(`(?m)^ +(cleat .*)$`).FindAllStringSubmatch(section, -1) {
-		commands = append(commands, m[1])
-	}
-	if len(commands) != n {
-		t.Fatalf("%q has the commands %q", heading, commands)
-	}
-	return commands
-}
-
 // erasure is a cluster in whose buckets a secret was stored and purged.
 type erasure struct {
 	operator
-	secret  string            // random, so that compression leaves it as it is
+	secret  string
 	buckets map[string]string // the export of each
 }
 
@@ -85,7 +69,7 @@ func newErasure(t *testing.T, servers int) *erasure {
 	e.buckets["copy"] = e.buckets["file"]
 	e.awaitData()
 	for _, s := range c.Servers {
-		if len(e.holders(s)) == 0 {
+		if purges.Swept(e.secret, s) == nil {
 			t.Fatalf("the search does not find the purged secret in %s", s.Data())
 		}
 	}
@@ -104,58 +88,23 @@ func (e *erasure) awaitData() {
 	}
 }
 
-// holders returns the files of a server that contain the secret.
-func (e *erasure) holders(s *process.Server) (paths []string) {
-	_ = filepath.WalkDir(s.Data(), func(path string, _ fs.DirEntry, _ error) error { // Files come and go while the server runs.
-		if data, _ := os.ReadFile(path); bytes.Contains(data, []byte(e.secret)) {
-			paths = append(paths, path)
-		}
-		return nil
-	})
-	return paths
-}
-
-func (e *erasure) empty(s *process.Server) {
-	check(s.Stop())
-	check(os.RemoveAll(s.Data()))
-	check(s.Start())
-}
-
-func (e *erasure) verify() {
-	e.awaitData()
-	for _, s := range e.cluster.Servers {
-		check(s.Stop())
-		if paths := e.holders(s); len(paths) > 0 {
-			e.Errorf("the secret is still in %q", paths)
-		}
+// The servers are killed before their sweep, and must finish it after their start.
+func TestEraseSecret(t *testing.T) {
+	t.Parallel()
+	for _, servers := range effort.Pick([]int{3}, []int{1, 3}) {
+		t.Run(fmt.Sprint(servers), func(t *testing.T) {
+			e := newErasure(t, servers)
+			for _, s := range e.cluster.Servers {
+				s.Kill()
+				check(s.Launch())
+			}
+			wait.Within(t, 3*time.Minute, "the sweeps", func() error {
+				time.Sleep(2 * time.Second) // A search reads all files.
+				return purges.Swept(e.secret, e.cluster.Servers...)
+			})
+			e.awaitData()
+		})
 	}
-}
-
-func TestEraseSecretFromCluster(t *testing.T) {
-	const admin = " --user admin --password pw"
-	commands := documented(t, "Rebuild a cluster", 3)
-	replicate, healthy, okToStop := commands[0], commands[1]+admin, commands[2]+admin
-	e := newErasure(t, 3)
-	for e.bucket = range e.buckets {
-		e.eventually(replicate)
-	}
-	for i, s := range e.cluster.Servers {
-		e.eventually(healthy)
-		e.eventually(strings.Replace(okToStop, "SERVER", fmt.Sprint("n", i), 1))
-		e.empty(s)
-	}
-	e.eventually(healthy)
-	e.verify()
-}
-
-func TestEraseSecretFromSingleServer(t *testing.T) {
-	commands := documented(t, "Rebuild a single server", 3)
-	e := newErasure(t, 1)
-	e.run(commands[0])
-	e.run(commands[1])
-	e.empty(e.cluster.Servers[0])
-	e.eventually(commands[2])
-	e.verify()
 }
 
 func TestLogNamesWhoCreatesBucket(t *testing.T) {
