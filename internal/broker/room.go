@@ -115,10 +115,11 @@ func (s *Sub) pauses() bool {
 // client unsubscribes or the server stops, and delays all else then.
 func (p *pacer) keptMax() int { return max(2*p.meter.window, keptMin) }
 
-// mustPause reports whether another server must stop filling a lane. A quiet watcher need not. c.out.mu is held.
+// mustPause reports whether another server must stop filling a lane. A quiet watcher need not. Neither does the server's
+// bound stop one whose link takes the lane within a window, because it keeps up. c.out.mu is held.
 func (c *Client) mustPause(l *lane) bool {
 	p := &c.out.pace
-	return l.bytes > shareBytes && (c.full(p.held) || c.broker.Crowded() || l.kept && l.bytes > p.keptMax())
+	return l.bytes > shareBytes && (c.full(p.held) || l.bytes > p.meter.window && c.broker.Crowded() || l.kept && l.bytes > p.keptMax())
 }
 
 // resumable returns the paused subscriptions that may continue: half of each limit is free, or their lane is empty. These

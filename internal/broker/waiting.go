@@ -4,7 +4,8 @@ import "time"
 
 // The output that waits in memory has one bound for the whole server. Beyond it, a consumer whose previous deliveries are
 // still waiting makes no more, so its backlog stays in the stream. Any other consumer continues, whatever its account. The
-// bound is therefore exceeded by at most one small turn, or one message, for each subscription.
+// bound is therefore exceeded by one small turn, or one message, for each subscription. A consumer on another server adds
+// a window, and what it sends before its pause arrives.
 
 const (
 	// WaitingMaxDefault is the default of Broker.WaitingMax.

@@ -91,7 +91,7 @@ func TestRemoteWatcherWaitsBeyondTheBound(t *testing.T) {
 				sent++
 			}
 			time.Sleep(time.Millisecond)
-			if s.pending() > 250_000 {
+			if s.pending() > 550_000 {
 				t.Fatalf("%d bytes wait", s.pending())
 			}
 		}
