@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"strconv"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -118,6 +119,7 @@ func control(servers []*process.Server) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/kill", do(func(s *process.Server) error { s.Kill(); return nil }))
 	mux.HandleFunc("/start", do((*process.Server).Start))
+	mux.HandleFunc("/reload", do(func(s *process.Server) error { return s.Signal(syscall.SIGHUP) }))
 	mux.HandleFunc("/mistakes", do(func(s *process.Server) error { return makeMistakes(s.URL()) }))
 	mux.HandleFunc("/leases", do(func(s *process.Server) error { return makeLeases(s.URL()) }))
 	mux.HandleFunc("/overwrite-large", do(func(s *process.Server) error { return withLargeValue(s.URL(), overwriteLarge) }))

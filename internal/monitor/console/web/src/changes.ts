@@ -1,7 +1,8 @@
 // A set of changes: shown before it is made, then made key by key, each only if the key is still as it was shown. Editing,
 // going back, renaming, copying and importing all end here.
-import { type Bucket, Conflict, type Entry, get, read, remove, unanswered, write } from "./store";
+import { type Bucket, Conflict, type Entry, get, remove, Unconfirmed, write } from "./store";
 import { message } from "./session";
+import { read } from "./watch";
 
 export interface Change {
   key: string;
@@ -42,13 +43,13 @@ export async function make(b: Bucket, c: Change): Promise<void> {
       c.before = null; // The marker may have been compacted since the preview.
       return make(b, c);
     }
-    c.done = unanswered(err) ? "unknown" : "failed";
+    c.done = err instanceof Unconfirmed ? "unknown" : "failed";
     c.problem = err instanceof Conflict ? "Skipped: the key changed after the preview." : message(err);
   }
 }
 
 /** makeAll goes by order: what is deleted comes after what takes its place. */
-export async function makeAll(b: Bucket, changes: Change[], progress: (done: number) => void): Promise<void> {
+export async function makeAll(b: Bucket, changes: Change[], progress: (done: number) => void, stop: AbortSignal): Promise<void> {
   const all = changes.filter((c) => kindOfChange(c) !== "same");
   const failed = new Set<string>();
   let done = 0;
@@ -56,6 +57,7 @@ export async function makeAll(b: Bucket, changes: Change[], progress: (done: num
     const putFailed = failed.size > 0;
     const some = all.filter((c) => (c.after === null) === deletes);
     for (let i = 0; i < some.length; i += 32) {
+      stop.throwIfAborted();
       await Promise.all(some.slice(i, i + 32).map(async (c) => {
         // What could not be copied is not deleted.
         const copy = copies.get(c);

@@ -1,6 +1,7 @@
 // What a change of a bucket's settings would discard. It follows the rules of cleat kv edit; see testdata/edits.
 import { parseDuration, plural, size, span } from "./format";
-import { type Bucket, type Entry, openBucket, read, retentionWindowOf, type Settings, settingsOf } from "./store";
+import { type Bucket, type Entry, retentionWindowOf, type Settings, settingsOf } from "./store";
+import { read } from "./watch";
 
 const countedMax = 100_000; // revisions; a larger bucket gets an upper bound
 
@@ -8,8 +9,7 @@ const countedMax = 100_000; // revisions; a larger bucket gets an upper bound
 const tighter = (old: number, updated: number) => updated > 0 && (old <= 0 || updated < old);
 
 /** discards returns one sentence for each setting that would remove data, or refuse new keys. */
-export async function discards(name: string, next: Settings): Promise<string[]> {
-  const b = await openBucket(name);
+export async function discards(b: Bucket, next: Settings): Promise<string[]> {
   const losses = await discardedRevisions(b, next);
   const [retained, length] = [retentionWindowOf(b), parseDuration(next.retain) ?? Infinity];
   if (retained?.bytes && length < Math.min(retained.length, retained.reach)) {
@@ -41,9 +41,10 @@ async function discardedRevisions(b: Bucket, next: Settings): Promise<string[]> 
   }
   if (seen < messages) return [`The lower limits may discard up to ${plural(messages, "revision")}.`];
 
-  let [expired, expiring, trimmed, compacted] = [0, 0, 0, 0];
+  let [expired, expiring, trimmed, compacted, aging] = [0, 0, 0, 0, 0];
   for (const { newest, revisions } of keys.values()) {
     trimmed += Math.max(0, revisions - next.history);
+    if (newest.operation !== "PUT" || newest.ttl === "never") aging += revisions - 1;
     if (newest.operation !== "PUT") compacted += age(newest.created) >= compactAge ? revisions - 1 : 0;
     else if (newest.ttl === "never") continue;
     else if (age(newest.created) >= next.ttl) expired++;
@@ -52,6 +53,7 @@ async function discardedRevisions(b: Bucket, next: Settings): Promise<string[]> 
   return [
     ttl && expired > 0 && `The TTL discards ${plural(expired, "key")} immediately.`,
     ttl && expiring > 0 && `The TTL discards ${plural(expiring, "key")} within ${span(next.ttl)}, unless written again.`,
+    ttl && aging > 0 && `The TTL discards up to ${plural(aging, "older revision")} of deleted or permanent keys.`,
     history && trimmed > 0 && `The shorter history discards ${plural(trimmed, "older revision")}.`,
     compacts && compacted > 0 && `Compaction discards ${plural(compacted, "revision")} of deleted keys.`,
   ].filter((loss) => loss !== false);

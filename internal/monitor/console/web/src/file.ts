@@ -1,35 +1,58 @@
 // Key files, as `cleat kv export` writes and `cleat kv import` reads them: one mapping from keys to values, in JSON or YAML.
 // A binary value is written as {base64: ...}, and a key that most clients reject as {base64: ..., nonstandard_key: true}.
+import * as yaml from "yaml";
 import type { Document, Node, Scalar } from "yaml";
 import { decode, encode, fromBase64, toBase64 } from "./text";
 import type { Entry } from "./store";
-import { validKey } from "./store";
+import { storable, validKey } from "./store";
 
-type Yaml = typeof import("yaml");
 type Fail = (at: unknown, problem: string) => Error;
 
+/** exported returns a value's text, or else its encoded form. Like the tool, it encodes a value with control characters. */
 function exported({ key, value }: Entry) {
   if (!validKey.test(key)) return { base64: toBase64(value), nonstandard_key: true };
-  return decode(value) ?? { base64: toBase64(value) };
+  const text = decode(value);
+  return text === null || /(?![\t\n\r])\p{Cc}/u.test(text) ? { base64: toBase64(value) } : text;
 }
 
-export async function print(entries: Entry[], format: "json" | "yaml"): Promise<string> {
-  const doc = Object.fromEntries(entries.map((e) => [e.key, exported(e)]));
-  if (format === "json") return JSON.stringify(doc, null, 2) + "\n";
-  const { stringify } = await import("yaml");
-  return entries.length ? stringify(doc, { lineWidth: 0 }) : "{}\n";
+/** escaped escapes, in JSON text, the characters that a YAML parser refuses or takes for line breaks. */
+function escaped(json: string): string {
+  return json.replace(/[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]/g, (c) => "\\u" + c.charCodeAt(0).toString(16).padStart(4, "0"));
 }
 
-/** storable reports whether a client can publish the key as a literal subject. */
-function storable(key: string): boolean {
-  return !/[ \t\r\n\f\0]/.test(key) && key.split(".").every((token) => token !== "" && token !== "*" && token !== ">");
+const quoted = (text: string) => escaped(JSON.stringify(text));
+
+/** scalar leaves a text unquoted only if every version of YAML reads it as that string. */
+function scalar(text: string): string {
+  const plain = /^[a-z/][\w./+=-]*$/i.test(text.replace(/(?<=\w)[ :](?=\w)/g, "_")) && !/^(y|n|yes|no|on|off|true|false|null)$/i.test(text);
+  return plain ? text : quoted(text);
+}
+
+/** yamlValue writes several lines as a block, unless they have white space that a block may lose. */
+function yamlValue(text: string): string {
+  if (!text.includes("\n") || /^\s|[^\S\n ]| \n| $|\n\n$|[\ufffe\uffff]/.test(text)) return scalar(text);
+  return (text.endsWith("\n") ? "|" : "|-") + text.replace(/\n$/, "").split("\n").map((line) => "\n" + (line && "  " + line)).join("");
+}
+
+const implicitKeyMax = 128; // YAML bounds the length of a key that has no "?" before it.
+
+/** print writes YAML itself, because the library's output changes white space and leaves YAML 1.1's booleans unquoted. */
+export function print(entries: Entry[], format: "json" | "yaml"): string {
+  if (format === "json" || entries.length === 0) return escaped(JSON.stringify(Object.fromEntries(entries.map((e) => [e.key, exported(e)])), null, 2)) + "\n";
+  return entries.map((e) => {
+    const name = e.key.includes("=") ? quoted(e.key) : scalar(e.key); // The tool would detect KEY=VALUE.
+    const head = name.length > implicitKeyMax ? `? ${name}\n:` : name + ":";
+    const value = exported(e);
+    if (typeof value === "string") return `${head} ${yamlValue(value)}\n`;
+    return `${head}\n  base64: ${scalar(value.base64)}\n${value.nonstandard_key ? "  nonstandard_key: true\n" : ""}`;
+  }).join("");
 }
 
 const tagPrefix = "tag:yaml.org,2002:";
 const standardTags = new Set(["str", "int", "float", "bool", "timestamp", "binary", "null", "map", "seq"].map((t) => tagPrefix + t));
 
 /** checkProperties rejects unknown tags and unused anchors. The parser strips both, so `password: !secret` would lose text. */
-function checkProperties(yaml: Yaml, doc: Document, fail: Fail): void {
+function checkProperties(doc: Document, fail: Fail): void {
   const unused = new Set<Scalar>();
   yaml.visit(doc, {
     Node(_, node) {
@@ -61,14 +84,14 @@ function isString(s: Scalar): boolean {
 
 const otherFormats = "For other formats, use cleat kv import.";
 
-export async function parse(text: string): Promise<Map<string, Uint8Array>> {
-  const yaml = await import("yaml"); // JSON is a subset of YAML.
+/** parse reads JSON as YAML, of which it is a subset. */
+export function parse(text: string): Map<string, Uint8Array> {
   const lines = new yaml.LineCounter();
   const doc = yaml.parseDocument(text, { schema: "failsafe", resolveKnownTags: false, lineCounter: lines, prettyErrors: true });
   const fail: Fail = (at, problem) => new Error(`Line ${lines.linePos((at as Node | null)?.range?.[0] ?? 0).line}: ${problem}`);
   if (doc.errors[0]) throw new Error("Cannot parse the file: " + doc.errors[0].message.split("\n")[0]!.replace(/:?$/, ". ") + otherFormats);
   if (!yaml.isMap(doc.contents)) throw new Error("The file must contain a mapping from keys to values. " + otherFormats);
-  checkProperties(yaml, doc, fail);
+  checkProperties(doc, fail);
 
   const found = new Map<string, Uint8Array>();
   for (const { key, value: node } of doc.contents.items) {

@@ -8,6 +8,8 @@ import { type Listing, listStreams } from "./store";
 /** operator is a second connection, for who has one account for keys and another for servers. */
 export const operator = signal<NatsConnection | null>(null);
 
+session.subscribe((s) => s ?? void operator.peek()?.close()); // The next user must not inherit it.
+
 export interface Server {
   name: string;
   online: boolean;
@@ -75,7 +77,7 @@ async function ask<T>(nc: NatsConnection, what: string): Promise<{ name: string;
 }
 
 async function here<T>(path: string): Promise<T> {
-  const r = await fetch("../" + path);
+  const r = await fetch("../" + path, { signal: AbortSignal.timeout(10_000) });
   return (await r.json()) as T;
 }
 
@@ -171,7 +173,7 @@ export interface Operations {
 }
 
 export async function operations(): Promise<Operations> {
-  const text = await (await fetch("../metrics")).text();
+  const text = await (await fetch("../metrics", { signal: AbortSignal.timeout(10_000) })).text();
   const o: Operations = { at: Date.now(), counts: new Map(), within: new Map() };
   for (const [, name, labels, value] of text.matchAll(/^(kv_ops_total|kv_op_seconds_bucket)\{([^}]*)\} (\S+)$/gm)) {
     const label = (l: string) => new RegExp(`(?:^|,)${l}="([^"]*)"`).exec(labels!)?.[1] ?? "";

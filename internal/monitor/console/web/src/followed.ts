@@ -3,7 +3,8 @@ import { signal } from "@preact/signals";
 import { interruptions } from "./interruptions";
 import { type Report, reportsMax } from "./reports";
 import { mayPublish, mayReadAll } from "./session";
-import { keyCount, openBucket, validBucket, validKey, Watch } from "./store";
+import { keyCount, openBucket, validBucket, validKey } from "./store";
+import { Watch } from "./watch";
 
 const watchesMax = 100;
 

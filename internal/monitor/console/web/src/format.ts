@@ -21,6 +21,11 @@ export function plural(n: number, one: string, many = one + "s"): string {
   return `${count(n)} ${n === 1 ? one : many}`;
 }
 
+/** someOf lists the first ten names, and counts the others. */
+export function someOf(names: string[]): string {
+  return names.slice(0, 10).join(", ") + (names.length > 10 ? `, and ${count(names.length - 10)} more` : "");
+}
+
 /** ago is short, since it stands in lists; the exact time belongs in the title. */
 export function ago(t: Date, now = Date.now()): string {
   const s = Math.max(0, (now - t.getTime()) / 1000);

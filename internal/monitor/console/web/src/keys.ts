@@ -1,7 +1,9 @@
 // The keys of a bucket under a pattern, as a list of any length: a small one is known as a whole, of a large one only the
 // pages that somebody looks at. Either way it follows what happens.
 import { signal } from "@preact/signals";
-import { type Bucket, compare, type Entry, firstKeys, keyCount, page, pageSize, previews, read, Watch, type WatchOptions } from "./store";
+import { type Bucket, compare, type Entry, firstKeys, keyCount, page, pageSize } from "./store";
+import { keepLoading } from "./reload";
+import { previews, read, Watch, type WatchOptions } from "./watch";
 
 /** wholeMax is how many keys are watched as a whole. Beyond, markers of deleted keys are listed, too. */
 export const wholeMax = 5_000;
@@ -37,14 +39,20 @@ export class KeyList {
   private frame = 0;
   private watch: Watch | null = null;
   private closed = false;
+  private endLoading = () => {};
 
   constructor(readonly bucket: Bucket, readonly pattern: string) {}
 
-  async open(): Promise<void> {
+  open(): void {
+    this.endLoading = keepLoading(() => this.start());
+  }
+
+  private async start(): Promise<void> {
     try {
       await this.showHead();
       const first = await page(this.bucket, this.pattern, 0);
-      if (this.closed) return;
+      if (this.closed || this.watch) return;
+      this.error.value = null;
       const whole = first.total <= wholeMax;
       this.expected = first.total;
       this.changedView();
@@ -57,9 +65,11 @@ export class KeyList {
       const removals = { removed: (key: string, revision: number) => this.removed(key, revision), reset: () => this.reset(whole) };
       const options: WatchOptions = { patterns: [this.pattern], what: whole ? "last" : "new", headersOnly: true, removals };
       this.watch = new Watch(this.bucket, options, (e) => this.changed(e), () => this.complete());
-      await this.watch.start();
+      this.watch.start().catch((err: unknown) => (this.error.value = err));
     } catch (err) {
-      if (!this.closed) this.error.value = err;
+      if (this.closed || this.watch) return;
+      this.error.value = err;
+      throw err;
     }
   }
 
@@ -75,6 +85,7 @@ export class KeyList {
 
   close(): void {
     this.closed = true;
+    this.endLoading();
     this.watch?.stop();
     clearTimeout(this.timer);
     clearTimeout(this.refreshTimer);
@@ -190,7 +201,7 @@ export class KeyList {
         this.length.value = fresh[0]?.total ?? this.length.value;
         this.changedView();
       } catch {
-        // The next change asks again.
+        this.refreshDue = true;
       }
       this.refreshTimer = 0;
       if (this.refreshDue && !this.closed) this.refreshSoon();
@@ -205,6 +216,7 @@ export class KeyList {
       if (this.closed) return;
       for (const old of this.pages.keys()) if (this.pages.size >= 3 && old !== n) this.pages.delete(old);
       this.pages.set(n, p.keys);
+      this.error.value = null;
       this.length.value = p.total;
       this.changedView();
     } catch (err) {
@@ -229,6 +241,7 @@ export class KeyList {
         this.learn(e);
         this.valued.add(e.key);
       }
+      if (keys.length > 0) this.error.value = null;
     } catch (err) {
       if (!this.closed) this.error.value = err;
     }

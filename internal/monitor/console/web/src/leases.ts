@@ -1,8 +1,9 @@
 // The leases, sessions and locks of a bucket. The server lists the first two; keys name them in their headers.
 import { signal } from "@preact/signals";
 import { mayPublish } from "./session";
-import { type Bucket, type Entry, get, now, Watch, type Writer } from "./store";
+import { type Bucket, confirmed, type Entry, get, mayWrite, now, type Writer } from "./store";
 import { decode } from "./text";
+import { read, Watch } from "./watch";
 
 export interface Lease {
   id: string;
@@ -74,11 +75,11 @@ export async function lockOf(b: Bucket, e: Entry): Promise<Queue | null> {
   return (await request<{ locks: Queue[] }>(subject, {})).locks.find((q) => q.token === e.revision) ?? null;
 }
 
-export const mayRevoke = (b: Bucket, id: string) => mayPublish(subjectOf(b, "REVOKE", id));
+export const mayRevoke = (b: Bucket, id: string) => mayWrite(b) && mayPublish(subjectOf(b, "REVOKE", id));
 
 /** revoke ends a lease or a session, and returns how many keys were deleted with it. */
 export async function revoke(b: Bucket, id: string): Promise<number> {
-  return (await request<{ deleted: number }>(subjectOf(b, "REVOKE", id), {})).deleted;
+  return (await confirmed(request<{ deleted: number }>(subjectOf(b, "REVOKE", id), {}))).deleted;
 }
 
 /** Attached follows the keys that have a lease, a session or a claim. It reads only headers. */
@@ -87,6 +88,7 @@ export class Attached {
   readonly version = signal(0);
   readonly error = signal<unknown>(null);
   readonly entries = new Map<string, Entry>();
+  private holders = new WeakMap<Entry, string>(); // the values of entries, read only for a filter
   private queues = new Set<string>();
   private watch: Watch;
   private timer = 0;
@@ -133,8 +135,16 @@ export class Attached {
     return all;
   }
 
-  lockKeys(): string[] {
-    return [...this.entries.values()].filter((e) => e.lease || e.claim).map((e) => e.key).sort();
+  /** lockKeys returns the sorted locks whose key, holder or writer contains a text, or whose lease is one of some. */
+  async lockKeys(text: string, leases: ReadonlySet<string>): Promise<string[]> {
+    const all = [...this.entries.values()].filter((e) => e.lease || e.claim);
+    const named = (e: Entry) => leases.has(e.lease) || [e.key, e.writer, this.holders.get(e)].some((t) => t?.includes(text));
+    const unread = all.filter((e) => !named(e) && !this.holders.has(e));
+    for (let i = 0; i < unread.length; i += 200) {
+      const some = new Map(unread.slice(i, i + 200).map((e) => [e.key, e]));
+      await read(this.b, { patterns: [...some.keys()] }, (e) => this.holders.set(some.get(e.key)!, decode(e.value) ?? ""));
+    }
+    return all.filter(named).map((e) => e.key).sort();
   }
 
   /** locks reads the holders and waiters of some locks, whose keys are sorted. It omits those that were released meanwhile. */

@@ -1,10 +1,12 @@
 // The past of a bucket with a retention window: its changes, its keys at a moment, and the rollback to that moment.
 import { changesMax, same } from "./changes";
 import { parseDuration, plural } from "./format";
+import { bucketTTL, isEphemeral, keepsTTL } from "./lifetime";
 import { matches, mayPublish } from "./session";
-import { type Bucket, compare, describeWriter, type Entry, now, read, type Writer } from "./store";
+import { type Bucket, compare, describeWriter, type Entry, now, requireAll, type Writer } from "./store";
 import { decode } from "./text";
 import { batchesOf, mayEvict, type Step } from "./txn";
+import { read } from "./watch";
 
 /** Moment names a state of a bucket. ago is in nanoseconds; without any field, it is the present. */
 export interface Moment {
@@ -209,6 +211,7 @@ export interface Rollback {
 }
 
 export async function planRollback(b: Bucket, pattern: string, at: Moment): Promise<Rollback> {
+  await requireAll(b, pattern, "A rollback");
   const began = performance.now();
   const [then, current] = [await readAt(b, pattern, at), await readAt(b, pattern, {})];
   if (then.truncated || current.truncated) {
@@ -218,24 +221,21 @@ export async function planRollback(b: Bucket, pattern: string, at: Moment): Prom
   if (split) throw new Error(`That moment is inside a transaction. Use revision ${split.from - 1} (before it) or ${split.to} (after it).`);
   const byKey = (s: State) => new Map(s.entries.map((e) => [e.key, e]));
   const [earlier, present] = [byKey(then), byKey(current)];
-  const { metadata, max_age } = b.info.config;
-  const inherits = metadata?.["cleat.keep_ttl"] === "true"; // A write without a TTL gets that of the value it replaces.
-  const filters = metadata?.["cleat.ephemeral"]?.split(/[, ]/).filter(Boolean) ?? [];
   const plan: Rollback = { changes: [], skipped: [], shapeRisk: "", mayEvict: false };
   for (const key of [...new Set([...earlier.keys(), ...present.keys()])].sort(compare)) {
     const [was, is] = [earlier.get(key), present.get(key)].map((e) => (e?.operation === "PUT" ? e : undefined));
     if ((!was && !is) || key.includes("._cleat.")) continue; // Such keys are the state of locks and transactions.
     if (was && is && !was.erased && same(was.value, is.value)) continue;
-    const ephemeral = was && filters.some((f) => matches(f, key)); // The restored key would end with this connection.
+    const ephemeral = was && isEphemeral(b, key); // The restored key would end with this connection.
     const reason = was?.erased ? "purged" : was?.leased || is?.leased ? "leased" : was?.expired ? "expired" : ephemeral ? "ephemeral" : "";
     if (reason) {
       plan.skipped.push({ key, reason });
       continue;
     }
     const remaining = was?.remaining ?? 0;
-    const inherited = was && inherits && remaining === 0 ? is?.remaining ?? 0 : 0;
-    let ttl = remaining < 0 || inherited > 0 ? "never" : "";
-    if (inherited && max_age) ttl = `${Math.ceil(max_age / 1e9)}s`; // "never" would exempt it from the bucket's TTL.
+    const inherited = was && keepsTTL(b) && remaining === 0 ? is?.remaining ?? 0 : 0;
+    let ttl = remaining < 0 ? "never" : "";
+    if (inherited > 0 || (inherited && b.info.config.max_age)) ttl = bucketTTL(b);
     const deadline = remaining > 0 ? began + remaining / 1e6 : 0;
     plan.changes.push({ key, before: present.get(key) ?? null, after: was?.value ?? null, ttl, deadline });
   }

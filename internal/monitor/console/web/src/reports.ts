@@ -1,8 +1,9 @@
 // The reports that "cleat kv export --report" writes; see internal/cli/fleet. This only reads them. Whether a rollout is
 // complete is for "cleat kv rollout" to say.
 import { signal } from "@preact/signals";
-import { type Bucket, compare, type Entry, read, Watch } from "./store";
+import { type Bucket, compare, type Entry } from "./store";
 import { decode } from "./text";
+import { read, Watch } from "./watch";
 
 /** reportsMax is the number of keys up to which a bucket is read as reports. A watching host has two. */
 export const reportsMax = 50_000;

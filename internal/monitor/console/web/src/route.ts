@@ -1,10 +1,11 @@
 // Where the user is, in the fragment of the address, so that a view can be shared and the back button works.
 import { signal } from "@preact/signals";
+import { mayLeave } from "./unfinished";
 
 export type Route =
   | { view: "buckets" }
   | { view: "bucket"; bucket: string; key: string | null }
-  | { view: "timeline"; bucket: string; at: string | null }
+  | { view: "timeline"; bucket: string; at: string | null; filter?: string }
   | { view: "leases"; bucket: string }
   | { view: "cluster" }
   | { view: "streams"; stream: string | null };
@@ -12,12 +13,13 @@ export type Route =
 export const route = signal<Route>(parse());
 
 function parse(): Route {
-  const [view, name, ...rest] = location.hash.replace(/^#\/?/, "").split("/").map(decode);
+  const [path = "", filter] = location.hash.replace(/^#\/?/, "").split("?filter=");
+  const [view, name, ...rest] = path.split("/").map(decode);
   switch (view) {
     case "bucket":
       return name ? { view: "bucket", bucket: name, key: rest.length ? rest.join("/") : null } : { view: "buckets" };
     case "timeline":
-      return name ? { view: "timeline", bucket: name, at: rest[0] || null } : { view: "buckets" };
+      return name ? { view: "timeline", bucket: name, at: rest[0] || null, filter: decode(filter || ">") } : { view: "buckets" };
     case "leases":
       return name ? { view: "leases", bucket: name } : { view: "buckets" };
     case "cluster":
@@ -41,7 +43,8 @@ export function href(r: Route): string {
     case "bucket":
       return `#/bucket/${encodeURIComponent(r.bucket)}` + (r.key === null ? "" : `/${encodeURIComponent(r.key)}`);
     case "timeline":
-      return `#/timeline/${encodeURIComponent(r.bucket)}` + (r.at === null ? "" : `/${encodeURIComponent(r.at)}`);
+      return `#/timeline/${encodeURIComponent(r.bucket)}` + (r.at === null ? "" : `/${encodeURIComponent(r.at)}`) +
+        (r.filter && r.filter !== ">" ? `?filter=${encodeURIComponent(r.filter)}` : "");
     case "leases":
       return `#/leases/${encodeURIComponent(r.bucket)}`;
     case "streams":
@@ -52,27 +55,13 @@ export function href(r: Route): string {
 }
 
 export function go(r: Route): void {
+  if (href(r) !== href(route.value) && !mayLeave()) return;
   location.hash = href(r);
-}
-
-/** unsaved is what would be lost if the user went elsewhere, or "". */
-export const unsaved = signal("");
-
-/** mayLeave asks before something is lost. */
-export function mayLeave(): boolean {
-  if (!unsaved.value || window.confirm(`${unsaved.value} is not saved. Discard it?`)) {
-    unsaved.value = "";
-    return true;
-  }
-  return false;
+  route.value = parse();
 }
 
 window.addEventListener("hashchange", () => {
   if (href(parse()) === href(route.value)) return;
   if (mayLeave()) route.value = parse();
   else history.replaceState(null, "", href(route.value));
-});
-
-window.addEventListener("beforeunload", (e) => {
-  if (unsaved.value) e.preventDefault();
 });

@@ -14,6 +14,7 @@ import {
 import { type JetStreamClient, type JetStreamManager, jetstreamManager } from "@nats-io/jetstream";
 import { loadSigner } from "./nkeys";
 import { go, route } from "./route";
+import { hasUnfinished } from "./unfinished";
 
 export type Credentials =
   | { kind: "none" }
@@ -55,6 +56,10 @@ export interface Session {
 export const session = signal<Session | null>(null);
 /** Whether the connection holds: while it does not, the client tries again and again. */
 export const online = signal(true);
+/** silent is set while the server leaves a ping unanswered. A hung server or a broken path closes no connection. */
+export const silent = signal(false);
+/** ended is why the server has closed a session whose views stay open, because they hold unfinished work. */
+export const ended = signal("");
 /** Something the user should know that no view is waiting for. */
 export const notice = signal<{ text: string; bad: boolean } | null>(null);
 
@@ -150,6 +155,7 @@ export async function signIn(c: Credentials): Promise<void> {
   const jsm = await jetstreamManager(nc, { checkAPI: false, timeout: 10_000 });
   const js = jsm.jetstream();
   session.value = { nc, js, jsm, name: nameOf(c, null), user: undefined, system: false };
+  [ended.value, notice.value, silent.value] = ["", null, false];
   online.value = true;
   // The views ask for what they show meanwhile.
   void whoAmI(nc).then((user) => {
@@ -159,6 +165,7 @@ export async function signIn(c: Credentials): Promise<void> {
     if (system && route.value.view === "buckets") go({ view: "cluster" }); // The system account has no buckets.
   });
   void follow(nc);
+  void probe(nc);
 }
 
 /** nameOf is what people call who came with these credentials; "" for who brought none. */
@@ -185,13 +192,37 @@ async function whoAmI(nc: NatsConnection): Promise<User | null> {
 
 async function follow(nc: NatsConnection): Promise<void> {
   for await (const s of nc.status()) {
+    if (session.value?.nc !== nc) return;
     if (s.type === "disconnect") online.value = false;
     if (s.type === "reconnect") online.value = true;
   }
   const err = await nc.closed();
   if (session.value?.nc !== nc) return;
-  session.value = null;
-  if (err) tell("The server closed the connection: " + message(err), true);
+  const problem = `You were signed out, because the server closed the connection${err ? ": " + message(err).replace(/\.$/, "") : ""}.`;
+  online.value = false;
+  if (hasUnfinished()) {
+    ended.value = problem;
+  } else {
+    entrance.value = { asking: false, problem };
+    session.value = null;
+  }
+}
+
+const probeEvery = 2_000;
+const silentAfter = 5_000;
+
+/** probe maintains silent. It does not reconnect, because a slow link would then start each long transfer over. */
+async function probe(nc: NatsConnection): Promise<void> {
+  const set = (is: boolean) => {
+    if (session.value?.nc === nc) silent.value = is;
+  };
+  while (!nc.isClosed()) {
+    const timer = setTimeout(set, silentAfter, true);
+    await nc.flush().catch(() => {}); // It fails on a disconnect, which online reports.
+    clearTimeout(timer);
+    set(false);
+    await new Promise((due) => setTimeout(due, probeEvery));
+  }
 }
 
 export async function signOut(): Promise<void> {
@@ -252,6 +283,11 @@ function granted(grants: Grant[], subject: string, listed: boolean): boolean {
   return (listed || about.some((g) => g.allow?.includes(action))) && !about.some((g) => g.deny?.includes(action));
 }
 
+/** denied reports whether a request failed for lack of permission. */
+export function denied(err: unknown): boolean {
+  return err instanceof PermissionViolationError || (err instanceof Error && ((err as { status?: number }).status === 403 || denied(err.cause)));
+}
+
 /** message says what went wrong, for people. */
 export function message(err: unknown): string {
   if (err instanceof PermissionViolationError) {
@@ -262,7 +298,7 @@ export function message(err: unknown): string {
       return "Part of the console failed to load. Reload the page, because the server may have been upgraded.";
     }
     if (err.cause instanceof PermissionViolationError) return message(err.cause);
-    if (err.name === "TimeoutError") return "The request timed out. It may still have been applied.";
+    if (err.name === "TimeoutError") return "The server did not answer in time.";
     if (err.name === "NoRespondersError" || (err.cause as Error | undefined)?.name === "NoRespondersError") return "No responders. The cluster may have no leader, or this account may not have access.";
     return err.message;
   }

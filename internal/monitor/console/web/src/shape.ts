@@ -1,4 +1,5 @@
 // Checks values against the shapes of nested files, as cleat kv put does. One value of the wrong type stops every host's export.
+import { TimeoutError } from "@nats-io/nats-core";
 import { type Change, live } from "./changes";
 import { type Bucket, get } from "./store";
 import { decode } from "./text";
@@ -54,12 +55,13 @@ function checkValue(node: Node, path: string, value: Uint8Array): string | null 
   return node.type === "list" && !/^\d+(\.|$)/.test(path) ? "its shape has a list above it" : null;
 }
 
-/** contradictions says for each write that would make a nested export fail why it would. A shape that cannot be read is ignored. */
+/** contradictions says for each write that would make a nested export fail why it would. A shape that the server refuses to return is ignored. */
 export async function contradictions(b: Bucket, writes: Write[]): Promise<string[]> {
   const shapes = new Map<string, Promise<Node | null>>();
   for (const w of writes) if (w.key.split(".").at(-1) === shapeKey) shapes.set(w.key, Promise.resolve(w.after && parse(w.after)));
+  const refused = (err: unknown) => (err instanceof TimeoutError ? Promise.reject(err) : null);
   const shapeAt = (key: string) => {
-    if (!shapes.has(key)) shapes.set(key, get(b, key).then((e) => (live(e) ? parse(e!.value) : null), () => null));
+    if (!shapes.has(key)) shapes.set(key, get(b, key).then((e) => (live(e) ? parse(e!.value) : null), refused));
     return shapes.get(key)!;
   };
   const problemOf = async ({ key, after }: Write) => {

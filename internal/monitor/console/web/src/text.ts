@@ -1,4 +1,5 @@
 // Values as people read them: what they are, their colours, their bytes.
+import { parseAllDocuments } from "yaml";
 import { size } from "./format";
 import type { Entry } from "./store";
 
@@ -128,7 +129,7 @@ export function hex(value: Uint8Array, bytesMax = 4_096): string {
 }
 
 /** check says what is wrong with a text of its kind, or null. */
-export async function check(text: string, kind: Kind): Promise<string | null> {
+export function check(text: string, kind: Kind): string | null {
   if (kind === "json") {
     try {
       JSON.parse(text);
@@ -137,7 +138,6 @@ export async function check(text: string, kind: Kind): Promise<string | null> {
     }
   }
   if (kind === "yaml") {
-    const { parseAllDocuments } = await import("yaml");
     for (const d of parseAllDocuments(text)) {
       if ("errors" in d && d.errors[0]) return "Invalid YAML: " + d.errors[0].message.split("\n")[0];
     }

@@ -1,7 +1,9 @@
 // The changes that a bucket and its retention window have, newest first: older ones on request, and new ones as they happen.
 import { signal } from "@preact/signals";
 import { changesUpTo, hasLargeValues, type Revisions, type State } from "./past";
-import { type Bucket, type Entry, Watch } from "./store";
+import { keepLoading } from "./reload";
+import type { Bucket, Entry } from "./store";
+import { Watch } from "./watch";
 
 const pageSize = 200;
 const liveMax = 5_000; // new changes after which the feed pauses, because nobody can read along
@@ -16,26 +18,44 @@ export class Feed {
   readonly busy = signal(false);
   readonly paused = signal(false);
   readonly error = signal<unknown>(null);
+  /** reloads counts the events after which whatever was read of the past must be read again. */
+  readonly reloads = signal(0);
 
   private missing: Revisions[] = [];
   private rest = 0; // see Changes
   private watch: Watch | null = null;
   private timer = 0;
-  private generation = 0; // counts closes, so that late answers are dropped
+  private reloadTimer = 0;
+  private endLoading = () => {};
+  private generation = 0; // counts reloads, so that late answers are dropped
 
   constructor(private b: Bucket, private pattern: string) {}
 
-  /** open loads the newest changes and follows the bucket from there. It can be called again. */
-  async open(): Promise<void> {
+  /** open loads the newest changes and follows the bucket from there. If it is called again, the list stays until it is replaced. */
+  open(limit = pageSize): void {
     this.close();
-    this.changes.value = null;
     this.paused.value = false;
-    [this.missing, this.rest] = [[], 0];
-    await this.load((last) => this.follow(last));
+    this.endLoading = keepLoading(() => {
+      this.interrupt();
+      return this.load(0, limit);
+    });
   }
 
-  loadOlder(): Promise<void> {
-    return this.load(async () => {});
+  /** reloadSoon reads the listed changes again, because some may have been erased, missed or replaced. */
+  reloadSoon(): void {
+    if (this.reloadTimer) return;
+    this.reloadTimer = window.setTimeout(() => {
+      if (this.busy.peek()) {
+        this.reloadTimer = 0;
+        return this.reloadSoon(); // Otherwise frequent purges would keep a slow load from finishing.
+      }
+      this.open(Math.min(Math.max(this.changes.peek()?.length ?? 0, pageSize), liveMax));
+      this.reloads.value++;
+    }, 1_000);
+  }
+
+  loadOlder(): void {
+    this.load(this.rest, pageSize).catch(() => {}); // The error is shown, and the button stays.
   }
 
   /** gapAfter returns the revisions that may be missing between a listed revision, or 0, and the next listed one. */
@@ -46,34 +66,49 @@ export class Feed {
   }
 
   close(): void {
+    this.endLoading();
+    this.interrupt();
+    clearTimeout(this.reloadTimer);
+    this.reloadTimer = 0;
+  }
+
+  private interrupt(): void {
     this.generation++;
     this.watch?.stop();
     clearTimeout(this.timer);
   }
 
-  private async load(then: (last: number) => Promise<void>): Promise<void> {
+  /** load adds the changes up to a revision. With 0, it replaces the list with the newest ones. */
+  private async load(upTo: number, limit: number): Promise<void> {
     const generation = this.generation;
     this.busy.value = true;
-    this.error.value = null;
     try {
-      const page = await changesUpTo(this.b, this.pattern, this.rest, pageSize);
+      const page = await changesUpTo(this.b, this.pattern, upTo, limit);
       if (generation !== this.generation) return;
-      [this.missing, this.rest] = [this.missing.concat(page.missing), page.rest];
+      [this.missing, this.rest] = [(upTo ? this.missing : []).concat(page.missing), page.rest];
+      this.error.value = null;
       this.oldest.value = page.oldest;
       this.more.value = page.rest > 0;
-      this.changes.value = (this.changes.value ?? []).concat(page.entries);
-      await then(page.revision);
+      this.changes.value = (upTo ? this.changes.value ?? [] : []).concat(page.entries);
+      if (!upTo) this.follow(page.revision).catch((err: unknown) => (this.error.value = err));
     } catch (err) {
       if (generation === this.generation) this.error.value = err;
+      throw err;
+    } finally {
+      if (generation === this.generation) this.busy.value = false;
     }
-    this.busy.value = false;
   }
 
   private follow(last: number): Promise<void> {
     const arrived: Entry[] = [];
     let total = 0;
     const flush = () => (this.changes.value = arrived.splice(0).reverse().concat(this.changes.value ?? []));
-    const watch = new Watch(this.b, { patterns: [this.pattern], from: last + 1, headersOnly: hasLargeValues(this.b) }, (e) => {
+    const options = { patterns: [this.pattern], from: last + 1, headersOnly: hasLargeValues(this.b), resumed: () => this.reloadSoon() };
+    const watch = new Watch(this.b, options, (e) => {
+      const replaced = e.revision <= last; // The bucket has another history.
+      if (replaced || (e.operation === "PURGE" && !e.expiry)) this.reloadSoon();
+      if (replaced) return;
+      last = e.revision;
       if (arrived.push(e) === 1) this.timer = window.setTimeout(flush, 100);
       if (++total < liveMax) return;
       watch.stop();

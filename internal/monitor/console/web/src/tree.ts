@@ -96,8 +96,10 @@ export class Tree {
         if (!before) this.show(branch, found);
       }
       this.show(branch, found);
+      this.error.value = null;
     } catch (err) {
       this.error.value = err;
+      [branch.length, branch.since] = [-1, Date.now() - rereadAfter / 2]; // It is read again in five seconds.
     }
     branch.busy = false;
   }

@@ -2,7 +2,7 @@
 import { headers, nuid } from "@nats-io/nats-core";
 import { type Change, kindOfChange, live } from "./changes";
 import { message } from "./session";
-import { type Bucket, now, openBucket, reasonHeader, unanswered } from "./store";
+import { type Bucket, confirmed, now, reasonHeader, reopen, Unconfirmed } from "./store";
 import { encode } from "./text";
 
 export interface Step extends Change {
@@ -19,7 +19,7 @@ const sizeOf = (step: Step) => stepOverhead + step.key.length + (step.after?.len
 
 /** mayEvict reports whether changes may overfill a bucket that then discards its oldest values. It errs toward true. */
 export async function mayEvict(b: Bucket, changes: Step[], reason = ""): Promise<boolean> {
-  const { config, state } = (await openBucket(b.name)).info;
+  const { config, state } = (await reopen(b)).info;
   const bytes = changes.reduce((sum, step) => sum + sizeOf(step), changes.length * encode(reason).length);
   const exceeds = (limit: number, needed: number) => limit > 0 && needed > limit;
   const overfills = exceeds(config.max_bytes, state.bytes + bytes) || exceeds(config.max_msgs, state.messages + changes.length);
@@ -48,8 +48,9 @@ export function batchesOf(changes: Step[]): Step[][] {
 class AtomicDisabled extends Error {}
 
 /** transact commits one batch, if the keys of checks are unchanged too. Before cluster format 12 there are no checks. */
-async function transact(b: Bucket, batch: Step[], checks: Change[] = []): Promise<void> {
-  const { config } = (await openBucket(b.name)).info;
+async function transact(b: Bucket, batch: Step[], stop: AbortSignal, checks: Change[] = []): Promise<void> {
+  const { config } = (await reopen(b)).info;
+  stop.throwIfAborted();
   try {
     await commit(b, batch, config.max_msg_size, checks);
   } catch (error) {
@@ -60,23 +61,24 @@ async function transact(b: Bucket, batch: Step[], checks: Change[] = []): Promis
 }
 
 /** commitInBatches commits transactions in order and marks their changes as made. It stops at the first that fails. */
-export async function commitInBatches(b: Bucket, changes: Step[], progress: (done: number) => void, reason = ""): Promise<void> {
+export async function commitInBatches(b: Bucket, changes: Step[], progress: (done: number) => void, reason: string, stop: AbortSignal): Promise<void> {
   let done = 0;
   for (const batch of batchesOf(changes)) {
-    await transact(b, batch.map((step) => ({ ...step, reason })));
+    await transact(b, batch.map((step) => ({ ...step, reason })), stop);
     for (const step of batch) step.done = "made";
     progress((done += batch.length));
   }
 }
 
 /** commitImport makes all changes or none. Keys that already have their values must not have changed either. */
-export async function commitImport(b: Bucket, changes: Change[]): Promise<void> {
+export async function commitImport(b: Bucket, changes: Change[], stop: AbortSignal): Promise<void> {
   const writes = changes.filter((c) => kindOfChange(c) !== "same");
   const steps = writes.map((c) => ({ ...c, lease: (c.after && live(c.before)?.lease) ?? "" }));
   try {
-    await transact(b, steps, changes.filter((c) => kindOfChange(c) === "same"));
+    await transact(b, steps, stop, changes.filter((c) => kindOfChange(c) === "same"));
   } catch (err) {
-    if (unanswered(err)) throw new Error("The outcome is unknown: either all changes were made or none. Preview the import again.");
+    if (stop.aborted && err === stop.reason) throw err;
+    if (err instanceof Unconfirmed) throw new Error("The outcome is unknown: either all changes were made or none. Preview the import again.");
     throw new Error(`Nothing was changed: ${message(err).replace(/\.$/, "")}. Preview the import again, or use cleat kv import.`);
   }
   for (const c of writes) c.done = "made";
@@ -104,7 +106,7 @@ async function commit(b: Bucket, batch: Step[], valueMax: number, checks: Change
     const h = headers();
     for (const [name, value] of Object.entries(fields)) h.set(name, value);
     if (!answered) return nc.publish(b.prefix + step.key, data, { headers: h });
-    const reply = await nc.request(b.prefix + step.key, data, { headers: h, timeout: 20_000 });
+    const reply = await confirmed(nc.request(b.prefix + step.key, data, { headers: h, timeout: 20_000 }));
     const error = reply.data.length ? reply.json<{ error?: { err_code: number; description: string } }>().error : undefined;
     if (error?.err_code === 10174 || error?.err_code === 10060) throw new AtomicDisabled(error.description);
     if (error?.err_code === 10071 || error?.err_code === 10164) throw new Error("A key changed after the preview, so its transaction changed nothing.");

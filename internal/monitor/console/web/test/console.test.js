@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { readFile, statfs } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { after, before, test } from "node:test";
-import { chromium } from "playwright-core";
+import { launch } from "./launch.js";
 
 const { CONSOLE_BROWSER, CONSOLE_CONTROL, CONSOLE_0, CONSOLE_1, CONSOLE_KEYS, CONSOLE_WAYS } = process.env;
 const within = 60_000; // The machine may be busy; nothing here waits longer than it has to.
@@ -12,20 +12,8 @@ let browser;
 let asked = false; // a question of the page's own is expected
 const windows = [];
 
-// Chromium preloads its own web UI for every window, which takes more CPU than the window does. The switch that turns
-// this off replaces Playwright's, so the second list repeats the features that Playwright turns off on Linux.
-const disabledFeatures = [
-  ["WebUIOmniboxPopup", "WebUIOmniboxAimPopup", "PreloadTopChromeWebUI"],
-  ["AvoidUnnecessaryBeforeUnloadCheckSync", "DestroyProfileOnBrowserClose", "HttpsUpgrades", "HttpsFirstBalancedModeAutoEnable", "LensOverlay",
-    "MediaRouter", "PaintHolding", "SuppressFullscreenFromUnfocusedView", "ThirdPartyStoragePartitioning", "AvoidCorsURLLoaderRestartOnRedirect",
-    "OptimizationHints", "NetworkTimeServiceQuerying", "AimEnabled", "PreconnectToSearch"],
-].flat();
-
 before(async () => {
-  const args = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
-  args.push(`--disable-features=${disabledFeatures}`);
-  if (process.getuid?.() === 0) args.push("--no-sandbox");
-  browser = await chromium.launch({ executablePath: CONSOLE_BROWSER, args });
+  browser = await launch(CONSOLE_BROWSER);
 });
 
 after(async () => {
@@ -413,7 +401,8 @@ step("a key keeps its TTL when it is duplicated, renamed and edited", async () =
 });
 
 step("the list stays in place when a key is opened, and the bucket's name stays whole", async () => {
-  const top = async () => (await notes.getByRole("listbox").boundingBox()).y;
+  // On a busy machine, a warning of a slow server may appear above the view.
+  const top = () => notes.getByRole("listbox").evaluate((e) => e.getBoundingClientRect().y - e.closest("main").getBoundingClientRect().y);
   for (const width of [1024, 1800, 1280]) {
     await notes.setViewportSize({ width, height: 800 });
     await button(notes, "Close").click();

@@ -8,7 +8,7 @@ import { count, plural, size } from "../format";
 import { message } from "../session";
 import { decode, isGzip } from "../text";
 import { PlainDifference, PlainValue } from "./text";
-import { useLoad } from "./ui";
+import { useLoad } from "./load";
 
 const rowsMax = 200;
 const openMax = 5; // So many changed files start open, if they are small.

@@ -4,8 +4,8 @@ import { exact } from "../format";
 import { mayPublish, session } from "../session";
 import { type Bucket, type Entry, now } from "../store";
 import { fromBase64 } from "../text";
-import { useTick } from "../views/buckets";
-import { useLoad } from "./ui";
+import { useLoad } from "./load";
+import { useTick } from "./ui";
 
 /** Remaining is the server's answer about one revision. end is on the clock of performance.now, which the user cannot set. */
 interface Remaining {
@@ -41,9 +41,9 @@ export function Expiry({ bucket, entry }: { bucket: Bucket; entry: Entry }) {
   const leased = !!(entry.lease || entry.session);
   const permanent = !bucket.mirror && !sources?.length && !leased && (entry.ttl === "never" || (!entry.ttl && !max_age));
   // A renewal writes no revision. The slow refresh corrects the countdown after a failed request, or after the computer has slept.
-  const tick = useTick(leased ? 2_000 : 30_000);
+  const every = permanent ? 0 : leased ? 2_000 : 30_000;
   useTick(1_000);
-  const { value: loaded } = useLoad(async () => ({ answer: permanent ? null : await remainingOf(bucket, entry.key).catch(() => null) }), [entry.revision, max_age, tick, session.value?.user]);
+  const { value: loaded } = useLoad(async () => ({ answer: permanent ? null : await remainingOf(bucket, entry.key).catch(() => null) }), [entry.revision, max_age, session.value?.user], every);
   const r = loaded?.answer?.revision === entry.revision ? loaded.answer : null;
   if (permanent || r?.expiry === "never") return <span>never expires</span>;
   if (!r || r.end === null) return loaded && <span>expiry unknown</span>;

@@ -9,6 +9,7 @@ interface Props {
   row: number; // height
   label: string;
   selected: number; // -1: none
+  prepended?: number; // counts the rows that were added at the top, which must not move a scrolled view
   onSelect: (i: number) => void;
   onOpen?: (i: number) => void;
   onKey?: (e: KeyboardEvent, i: number) => void;
@@ -62,6 +63,13 @@ export function List(p: Props) {
     const el = box.current!;
     if (known && (p.selected + 1) * p.row > el.scrollTop * scale + el.clientHeight) scrollTo((p.selected + 0.5) * p.row - el.clientHeight / 2);
   }, [known]);
+
+  const prepended = useRef(p.prepended ?? 0);
+  useLayoutEffect(() => {
+    const added = (p.prepended ?? 0) - prepended.current;
+    prepended.current += added;
+    if (added && view.top > 0) scrollTo(view.top + added * p.row);
+  }, [p.prepended]);
 
   const from = Math.max(0, Math.min(Math.floor(view.top / p.row), p.length - 1));
   const to = Math.min(p.length, Math.ceil((view.top + view.height) / p.row) + 1);

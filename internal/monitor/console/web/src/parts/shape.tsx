@@ -2,7 +2,7 @@
 import { plural } from "../format";
 import { contradictions, type Write } from "../shape";
 import type { Bucket } from "../store";
-import { useLoad } from "./ui";
+import { useLoad } from "./load";
 
 /** useContradictions is null until the shapes have been read for this version of the writes. */
 export function useContradictions(b: Bucket, writes: Write[], version: unknown): string[] | null {

@@ -1,9 +1,9 @@
 // Text or bytes to read, and the difference between two. directory.tsx chooses between this and a list of files.
-import type { Change as Part } from "diff";
+import { diffLines } from "diff";
+import { useMemo } from "preact/hooks";
 import { colour, decode, hex, kindOf, visible } from "../text";
 import { same } from "../changes";
 import { size } from "../format";
-import { Problem, useLoad } from "./ui";
 
 const shownMax = 200_000; // characters; colours cost an element each
 
@@ -47,16 +47,13 @@ function marked(line: string, other: string) {
 export function PlainDifference({ before, after }: { before: Uint8Array | null; after: Uint8Array | null }) {
   const a = before ? decode(before) ?? hex(before, 65_536) : "";
   const b = after ? decode(after) ?? hex(after, 65_536) : "";
-  const { value: parts, error } = useLoad<Part[]>(async () => {
-    const { diffLines } = await import("diff");
+  const parts = useMemo(() => {
     // Without a line break at the end a last line would differ from the same one in the middle.
     return diffLines(a && a + "\n", b && b + "\n", { timeout: 1_000 }) ?? [
       { value: a + "\n", removed: true, added: false, count: 0 },
       { value: b + "\n", removed: false, added: true, count: 0 },
     ];
   }, [a, b]);
-  if (error) return <Problem error={error} />;
-  if (!parts) return <pre class="value diff" />;
   if (a === b && before && after && !same(before, after)) return <p>The values differ beyond the first 64 KiB, which is the limit of this comparison.</p>;
   if (a === b) return <p class="quiet">The values are identical.</p>;
   return (

@@ -1,9 +1,11 @@
 // Small parts that all views are made of.
-import type { ComponentChildren } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { type ComponentChildren, createContext } from "preact";
+import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import { signal } from "@preact/signals";
 import { message } from "../session";
 import { ago, exact, since } from "../format";
+import { mayLeave } from "../unfinished";
+import { useDraft } from "./action";
 import { useReturnFocus } from "./focus";
 
 const clock = signal(Date.now());
@@ -48,10 +50,17 @@ export function Loading({ text, done, total }: { text: string; done?: number; to
   );
 }
 
-/** Dialog is open while it is there. Escape and a click beside it close it. */
-export function Dialog(p: { title: string; wide?: boolean; onClose: () => void; children: ComponentChildren }) {
+const Closing = createContext((_discards: boolean) => {});
+
+/**
+ * Dialog is open while it is rendered. Escape, a click beside it and its buttons close it, but not while an action runs, and
+ * only after a question if draft names what would be lost.
+ */
+export function Dialog(p: { title: string; wide?: boolean; draft?: string; onClose: () => void; children: ComponentChildren }) {
   const ref = useRef<HTMLDialogElement>(null);
+  const close = (discards = false) => mayLeave(discards ? "" : p.draft ?? "") && p.onClose();
   useEffect(() => ref.current?.showModal(), []);
+  useDraft(p.draft ?? "");
   useReturnFocus();
   return (
     <dialog
@@ -59,20 +68,28 @@ export function Dialog(p: { title: string; wide?: boolean; onClose: () => void; 
       class={p.wide ? "wide" : ""}
       aria-label={p.title}
       onCancel={(e) => {
+        if (e.target !== ref.current) return; // A canceled file chooser sends this event too.
         e.preventDefault();
-        p.onClose();
+        close();
       }}
-      onMouseDown={(e) => e.target === ref.current && p.onClose()}
+      onClose={() => ref.current?.isConnected && ref.current.showModal()} // Browsers do not let a page refuse a second Escape.
+      onMouseDown={(e) => e.target === ref.current && close()}
     >
       <div class="sheet">
         <header>
           <h2>{p.title}</h2>
-          <button type="button" class="plain" aria-label="Close" onClick={p.onClose}>✕</button>
+          <button type="button" class="plain" aria-label="Close" onClick={() => close()}>✕</button>
         </header>
-        {p.children}
+        <Closing.Provider value={close}>{p.children}</Closing.Provider>
       </div>
     </dialog>
   );
+}
+
+/** Cancel closes its dialog, or stops the dialog's action. With discards, pressing it is the answer to the question about the draft. */
+export function Cancel(p: { label?: string; discards?: boolean; autofocus?: boolean }) {
+  const close = useContext(Closing);
+  return <button type="button" autofocus={p.autofocus} onClick={() => close(p.discards ?? false)}>{p.label ?? "Cancel"}</button>;
 }
 
 export function Field(p: { label: string; hint?: ComponentChildren; children: ComponentChildren }) {
@@ -87,38 +104,13 @@ export function Field(p: { label: string; hint?: ComponentChildren; children: Co
   );
 }
 
-/** useAction runs something that takes a while: once at a time, and what goes wrong is kept to be shown. */
-export function useAction(): { busy: boolean; error: unknown; run: (f: () => Promise<unknown>) => Promise<void>; clear: () => void } {
-  const [busy, setBusy] = useState(false);
-  const [error, setError] = useState<unknown>(null);
-  const run = async (f: () => Promise<unknown>) => {
-    if (busy) return;
-    setBusy(true);
-    setError(null);
-    try {
-      await f();
-    } catch (err) {
-      setError(err);
-    }
-    setBusy(false);
-  };
-  return { busy, error, run, clear: () => setError(null) };
-}
-
-/** useLoad calls f again whenever one of deps changes, and drops answers that come too late. */
-export function useLoad<T>(f: () => Promise<T>, deps: readonly unknown[]): { value: T | null; error: unknown } {
-  const [state, setState] = useState<{ value: T | null; error: unknown }>({ value: null, error: null });
-  useLayoutEffect(() => { // At once: other effects wait until the page is painted.
-    let here = true;
-    f().then(
-      (value) => here && setState({ value, error: null }),
-      (error: unknown) => here && setState((s) => ({ value: s.value, error })),
-    );
-    return () => {
-      here = false;
-    };
-  }, deps);
-  return state;
+/** useTick redraws a component at an interval. */
+export function useTick(every: number): void {
+  const [, setN] = useState(0);
+  useEffect(() => {
+    const t = setInterval(() => setN((n) => n + 1), every);
+    return () => clearInterval(t);
+  }, [every]);
 }
 
 /** typing reports whether a key belongs to a field, and not to the page. */

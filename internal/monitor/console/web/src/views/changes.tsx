@@ -1,14 +1,18 @@
 // What is going to change, before it does, and what came of it.
 import { useState } from "preact/hooks";
 import { type Change, kindOfChange, live, makeAll } from "../changes";
-import { plural } from "../format";
+import { count, plural } from "../format";
 import { lockOf } from "../leases";
+import { lifetimeWarnings } from "../lifetime";
 import { tell } from "../session";
-import type { Bucket, Entry } from "../store";
+import { type Bucket, type Entry, reopen } from "../store";
 import { batchesOf, commitImport } from "../txn";
+import { release } from "../unfinished";
+import { useAction } from "../parts/action";
+import { useLoad } from "../parts/load";
 import { Contradictions, useContradictions } from "../parts/shape";
 import { Difference } from "../parts/directory";
-import { Dialog, Empty, focused, Problem, useAction, useLoad } from "../parts/ui";
+import { Cancel, Dialog, Empty, focused, Problem } from "../parts/ui";
 
 const shownMax = 500;
 const words = { create: "to create", update: "to change", delete: "to delete", same: "unchanged" } as const;
@@ -20,11 +24,14 @@ interface Props {
   changes: Change[];
   atomic?: boolean; // make them in one transaction, if they fit
   note?: string;
+  draft?: string; // names the input that the changes come from
+  onBack?: () => void; // returns to that input
   onClose: (made: boolean) => void;
 }
 
 export function Changes(p: Props) {
   const all = p.changes.filter((c) => kindOfChange(c) !== "same");
+  const [previewed] = useState(p.bucket);
   const [done, setDone] = useState(0);
   const [state, setState] = useState<"preview" | "made">("preview");
   const action = useAction();
@@ -32,29 +39,40 @@ export function Changes(p: Props) {
   const failed = all.filter((c) => c.done === "failed").length;
   const unknown = all.filter((c) => c.done === "unknown").length;
   const fits = batchesOf(all).length <= 1;
+  const atomic = p.atomic && fits;
+  const made = () => all.filter((c) => c.done === "made").length;
+  const complete = () => made() === all.length;
   const make = () =>
-    action.run(async () => {
-      await (p.atomic && fits ? commitImport(p.bucket, p.changes) : makeAll(p.bucket, all, setDone));
-      setState("made");
-      if (all.every((c) => c.done === "made")) {
+    action.run(async (stop) => {
+      if (!atomic) await reopen(previewed); // A transaction does that itself.
+      try {
+        await (atomic ? commitImport(previewed, p.changes, stop) : makeAll(previewed, all, setDone, stop));
+      } finally {
+        setState("made");
+      }
+      if (complete()) {
         tell(plural(all.length, "change") + " applied.");
+        release();
         p.onClose(true);
       }
     });
   return (
-    <Dialog title={p.title} wide onClose={() => p.onClose(state === "made")}>
+    <Dialog title={p.title} wide draft={complete() ? "" : p.draft} onClose={() => p.onClose(made() > 0)}>
       {all.length === 0 && <Empty title="No changes"><p>The bucket already has these values.</p></Empty>}
       {all.length > 0 && <ChangeList changes={p.changes} />}
       {state === "preview" && <Locks bucket={p.bucket} entries={all.flatMap((c) => live(c.before) ?? []).filter((e) => e.lease || e.claim)} />}
+      {state === "preview" && lifetimeWarnings(p.bucket, all).map((text) => <p key={text} class="meanwhile skipped">{text}</p>)}
       {p.note && <p class="quiet">{p.note}</p>}
       {p.atomic && !fits && <p class="problem">This is not atomic, so readers may see a part of it: a transaction holds at most 1,000 changes and 16 MiB.</p>}
       <Contradictions problems={problems} />
       <Problem error={action.error} />
+      {state === "made" && !atomic && <p>{count(made())} of {plural(all.length, "change")} applied.</p>}
       {state === "made" && failed > 0 && <p class="problem" role="alert">{plural(failed, "key")} could not be changed.</p>}
       {state === "made" && unknown > 0 && <p class="problem" role="alert">The outcome is unknown for {plural(unknown, "key")}.</p>}
       <footer>
         {action.busy && <progress value={done} max={all.length} />}
-        <button type="button" onClick={() => p.onClose(state === "made")}>{state === "made" || !all.length ? "Close" : "Cancel"}</button>
+        {p.onBack && !action.busy && <button type="button" class="left" onClick={p.onBack}>Back</button>}
+        <Cancel label={state === "made" || !all.length ? "Close" : "Cancel"} />
         {state === "preview" && all.length > 0 && problems && (
           <button type="button" class="main" ref={focused} disabled={action.busy} onClick={make}>{p.verb}</button>
         )}

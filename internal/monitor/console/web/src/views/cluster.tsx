@@ -3,20 +3,20 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { type Fleet, look, type Operations, operations, operator, quantile, type Server, signInOperator } from "../fleet";
 import { count, plural, serverName, size } from "../format";
 import type { Chart, Line } from "../parts/chart";
-import { Ago, Dialog, Problem, Unknown, useLoad } from "../parts/ui";
-import { useTick } from "./buckets";
-import { online } from "../session";
+import { useLoad } from "../parts/load";
+import { Ago, Dialog, Problem, Unknown } from "../parts/ui";
+import { whenOnline } from "../reload";
+import { online, silent } from "../session";
 import { SignInForm } from "./signin";
 
 const every = 2_000;
 const kept = 150; // readings: five minutes
 
 export function Cluster() {
-  const tick = useTick(every);
-  const { value: fleet, error } = useLoad(look, [tick, operator.value]);
+  const { value: fleet, error, stale } = useLoad(look, [operator.value], every);
   const [signing, setSigning] = useState(false);
   if (!fleet) return <main aria-busy={!error}><Problem error={error} /></main>;
-  const lost = !online.value;
+  const lost = !online.value || silent.value;
   const bad = lost || fleet.troubles.some((t) => t.bad);
   return (
     <main>
@@ -24,9 +24,11 @@ export function Cluster() {
         <h1>{fleet.name ? `Cluster ${fleet.name}` : "Server"}</h1>
         {!fleet.all && fleet.servers.length > 1 && <button type="button" onClick={() => setSigning(true)}>Show all servers…</button>}
       </div>
-      <section class={`health ${bad ? "bad" : fleet.troubles.length ? "warn" : fleet.unchecked ? "unknown" : "good"}`} role="status">
+      <section class={`health ${bad ? "bad" : fleet.troubles.length || stale ? "warn" : fleet.unchecked ? "unknown" : "good"}`} role="status">
         {lost ? (
           <p><b>Connection lost.</b> The data below is stale. The console reconnects automatically, or you can open it on another server.</p>
+        ) : fleet.troubles.length === 0 && stale ? (
+          <p><b>No current answer.</b> The data below is stale.</p>
         ) : fleet.troubles.length === 0 && fleet.unchecked ? (
           <p><b>Not checked.</b> This server is healthy, but the state of the cluster is unknown: {fleet.unchecked}.</p>
         ) : fleet.troubles.length === 0 ? (
@@ -40,7 +42,7 @@ export function Cluster() {
         )}
       </section>
       <Servers fleet={fleet} />
-      <Charts fleet={fleet} tick={tick} />
+      <Charts fleet={fleet} />
       {signing && (
         <Dialog title="Show all servers" onClose={() => setSigning(false)}>
           <p>Statistics of the other servers require a system account user. These credentials are used only for this view.</p>
@@ -102,7 +104,7 @@ interface Reading {
   servers: Server[];
 }
 
-function Charts({ fleet, tick }: { fleet: Fleet; tick: number }) {
+function Charts({ fleet }: { fleet: Fleet }) {
   const readings = useRef<Reading[]>([]);
   const [, drawn] = useState(0);
   useEffect(() => {
@@ -110,7 +112,7 @@ function Charts({ fleet, tick }: { fleet: Fleet; tick: number }) {
       readings.current = [...readings.current.slice(1 - kept), { at: o.at, operations: o, servers: fleet.servers }];
       drawn(o.at);
     }, () => {});
-  }, [tick]);
+  }, [fleet]);
   const all = readings.current;
   const pairs = all.slice(1).map((r, i) => [all[i]!, r] as const);
   const times = pairs.map(([, r]) => r.at / 1000);
@@ -146,7 +148,7 @@ function Plot(p: { title: string; unit: string; times: number[]; lines: Line[]; 
   const [ready, setReady] = useState(false);
   useEffect(() => {
     let here = true;
-    import("../parts/chart").then(({ openChart }) => {
+    whenOnline(() => import("../parts/chart")).then(({ openChart }) => {
       if (!here) return;
       chart.current = openChart(host.current!, p.unit);
       setReady(true);

@@ -3,17 +3,22 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { type Change, live, same } from "../changes";
 import { copy, save } from "../file";
 import { duration, parseDuration, plural, size, span } from "../format";
+import { bucketTTL, isEphemeral, keepsTTL } from "../lifetime";
 import { historyMax, historyOf } from "../past";
-import { unsaved } from "../route";
+import { whenOnline } from "../reload";
 import { tell } from "../session";
-import { type Bucket, Conflict, type Entry, get, mayWrite, settingsOf, validKey, Watch, write } from "../store";
+import { type Bucket, Conflict, type Entry, epochOf, get, mayWrite, retentionWindowOf, settingsOf, storable, Unconfirmed, validKey, write } from "../store";
 import { check, decode, encode, indent, isGzip, type Kind, kindOf, kindOfText, nameOfKind } from "../text";
+import { mayLeave, release } from "../unfinished";
+import { Watch } from "../watch";
+import { useAction, useDraft } from "../parts/action";
 import type { Editor } from "../parts/code";
 import { Expiry } from "../parts/expiry";
+import { useLoad } from "../parts/load";
 import { Reason } from "../parts/reason";
 import { Contradictions, useContradictions } from "../parts/shape";
 import { Difference, Value } from "../parts/directory";
-import { Ago, Empty, Field, focused, Problem, Since, useAction, useKeys, useLoad } from "../parts/ui";
+import { Ago, Empty, Field, focused, Problem, Since, useKeys } from "../parts/ui";
 import { Changes } from "./changes";
 import { Ownership } from "./leases";
 import { Move } from "./transfer";
@@ -22,6 +27,8 @@ import { Move } from "./transfer";
 function useEntry(b: Bucket, key: string): { entry: Entry | null | undefined; error: unknown } {
   const [state, setState] = useState<{ entry: Entry | null | undefined; error: unknown }>({ entry: undefined, error: null });
   useEffect(() => {
+    // A watch would take a wildcard for a filter, and deliver other keys.
+    if (!storable(key)) return setState({ entry: undefined, error: new Error(`Invalid key "${key}". A key has no wildcards, spaces or empty tokens.`) });
     let latest: Entry | null = null;
     const show = (entry: Entry | null) => {
       latest = entry;
@@ -31,14 +38,15 @@ function useEntry(b: Bucket, key: string): { entry: Entry | null | undefined; er
     const w = new Watch(b, { patterns: [key], removals }, show, () => show(latest));
     w.start().catch((error: unknown) => setState((s) => ({ ...s, error })));
     return () => w.stop();
-  }, [b.stream, key]);
+  }, [epochOf(b), key]);
   return state;
 }
 
 export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: string; onOpen: (key: string | null) => void }) {
   const { entry, error } = useEntry(bucket, name);
   const [tab, setTab] = useState<"value" | "history" | "edit">("value");
-  const [dialog, setDialog] = useState<"delete" | "copy" | "rename" | null>(null);
+  const [dialog, setDialog] = useState<"copy" | "rename" | null>(null);
+  const [deletion, setDeletion] = useState<Change | null>(null);
   const writable = mayWrite(bucket, name);
   const there = live(entry ?? null);
   useKeys({
@@ -82,11 +90,11 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
               <>
                 <button type="button" onClick={() => setDialog("copy")}>Duplicate</button>
                 <button type="button" onClick={() => setDialog("rename")}>Rename</button>
-                <button type="button" onClick={() => setDialog("delete")}>Delete</button>
+                <button type="button" onClick={() => setDeletion({ key: name, before: there, after: null })}>Delete</button>
               </>
             )}
           </div>
-          {tab === "history" ? (
+          {tab === "history" && storable(name) ? (
             <History bucket={bucket} name={name} latest={entry ?? null} writable={writable} />
           ) : entry === undefined ? null : there ? (
             <>
@@ -110,9 +118,7 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
           )}
         </>
       )}
-      {dialog === "delete" && there && (
-        <Changes bucket={bucket} title={`Delete ${name}`} verb="Delete" changes={[{ key: name, before: there, after: null }]} onClose={() => setDialog(null)} />
-      )}
+      {deletion && <Changes bucket={bucket} title={`Delete ${name}`} verb="Delete" changes={[deletion]} onClose={() => setDeletion(null)} />}
       {(dialog === "copy" || dialog === "rename") && (
         <Move bucket={bucket} from={name} below={false} keep={dialog === "copy"} onClose={(to) => { setDialog(null); if (to) onOpen(to); }} />
       )}
@@ -153,7 +159,7 @@ function TextEditor(p: { initial: string; kind: Kind; editor: (e: Editor) => voi
   changed.current = p.onChange;
   useEffect(() => {
     let here = true;
-    import("../parts/code").then(
+    whenOnline(() => import("../parts/code")).then(
       ({ openEditor }) => {
         if (!here) return;
         editor.current = openEditor(host.current!, p.initial, p.kind, () => changed.current());
@@ -185,30 +191,45 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const [ttl, setTTL] = useState(ttlOf(p.base));
   const [reason, setReason] = useState("");
   const problems = useContradictions(p.bucket, draft ? [{ key: p.name, after: draft }] : [], draft);
-  const initial = live(p.base)?.value ?? new Uint8Array();
+  const [initial] = useState(live(p.base)?.value ?? new Uint8Array());
   const binary = decode(initial) === null;
   const [kind, setKind] = useState<Kind>(() => (kinds.includes(kindOf(initial)) ? kindOf(initial) : "text"));
   const [wrong, setWrong] = useState<string | null>(null);
   const editor = useRef<Editor | null>(null);
-  const own = useRef(0); // the revision that this editor wrote
+  const [sent, setSent] = useState<Uint8Array[]>([]); // the values of the saves that have no verdict
+  const [edited, setEdited] = useState(false);
   const timer = useRef(0);
   const action = useAction();
-  const meanwhile = p.current && p.current.revision > (seen?.revision ?? 0) && p.current.revision !== own.current ? p.current : null;
   const value = () => file ?? (editor.current ? encode(editor.current.text()) : initial);
   const before = live(seen)?.value ?? null;
+  // A recreated bucket repeats revisions, so the values are compared too.
+  const newer = p.current && (p.current.revision !== seen?.revision || !same(p.current.value, seen.value)) ? p.current : null;
+  const own = live(newer) && sent.some((v) => same(v, newer!.value)) ? newer : null;
+  const meanwhile = own ? null : newer;
+  const ttlChanged = ttl !== ttlOf(seen);
+  const noTTL = parseDuration(ttl) === 0;
+  useDraft(edited || file || reason || (ttlChanged && !vanished) ? `Your change to ${p.name}` : "");
 
   const changed = () => {
-    if (editor.current) unsaved.value = editor.current.text() === (decode(initial) ?? "") ? "" : `Your change to ${p.name}`;
+    if (editor.current) setEdited(editor.current.text() !== (decode(before ?? new Uint8Array()) ?? ""));
     clearTimeout(timer.current);
-    timer.current = window.setTimeout(async () => {
-      if (editor.current) setWrong(await check(editor.current.text(), kind));
-    }, 300);
+    timer.current = window.setTimeout(() => editor.current && setWrong(check(editor.current.text(), kind)), 300);
   };
   useEffect(changed, [kind]);
-  useEffect(() => () => {
-    clearTimeout(timer.current);
-    unsaved.value = "";
-  }, []);
+  useEffect(() => () => clearTimeout(timer.current), []);
+  const finish = (revision: number) => {
+    tell(`Saved as revision ${revision}.`);
+    release();
+    p.onClose(true);
+  };
+  // The watch settles a save whose reply was lost. The editor stays open if the user has typed on since.
+  useEffect(() => {
+    if (!own || action.busy) return;
+    if (same(own.value, value())) return finish(own.revision);
+    setSeen(own);
+    setSent([]);
+    action.clear();
+  }, [own, action.busy]);
   const review = () => {
     action.clear();
     setDraft(value());
@@ -218,17 +239,22 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
     setTimeout(() => editor.current?.focus()); // It is hidden until then.
   };
   const store = () =>
-    action.run(async () => {
+    action.attempt(async (stop) => {
+      const conflict = new Error("Not saved: another client changed the key after you opened it. Review the change above.");
+      if (meanwhile) throw conflict;
+      const header = ttlHeader(p.bucket, ttl) || (keepsTTL(p.bucket) && ttlOf(seen) ? bucketTTL(p.bucket) : "");
+      const put = (revision: number) => write(p.bucket, p.name, draft!, revision, header, live(seen)?.lease, reason);
+      setSent([...sent, draft!]);
       try {
-        own.current = await write(p.bucket, p.name, draft!, seen?.revision ?? 0, ttlHeader(p.bucket, ttl), live(seen)?.lease, reason);
+        // A marker may have been removed since it was read.
+        const revision = await put(seen?.revision ?? 0).catch((err: unknown) => (err instanceof Conflict && seen && !live(seen) ? put(0) : Promise.reject(err)));
+        setSent([]);
+        if (stop.aborted) tell(`Saved ${p.name} as revision ${revision}.`);
+        else finish(revision);
       } catch (err) {
-        if (!(err instanceof Conflict)) throw err;
-        // The watch tells it as well, perhaps a moment later.
-        throw new Error("Not saved: another client changed the key after you opened it. Review the change above.");
+        if (!(err instanceof Unconfirmed)) setSent(sent);
+        throw err instanceof Conflict ? conflict : err;
       }
-      unsaved.value = "";
-      tell(`Saved as revision ${own.current}.`);
-      p.onClose(true);
     });
   const onKey = (e: KeyboardEvent) => {
     if ((e.ctrlKey || e.metaKey) && e.key === "s") {
@@ -254,8 +280,10 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
               type="button"
               onClick={() => {
                 const text = decode(live(meanwhile)?.value ?? new Uint8Array());
-                if (text === null || !editor.current) return p.onClose(false);
+                if (text === null || file || !editor.current) return p.onClose(false);
                 editor.current.setText(text);
+                setEdited(false);
+                setTTL(ttlOf(meanwhile));
                 setSeen(meanwhile);
                 setTheirs(false);
                 setDraft(null);
@@ -299,10 +327,10 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
         <>
           <h3>{before ? "Changes" : "New value"}</h3>
           <Difference before={before} after={draft} />
-          {ttl !== ttlOf(seen) && <p>{ttl ? `The TTL will be ${ttl}.` : "The per-key TTL will be removed."}</p>}
+          {ttlChanged && <p>{noTTL ? `The per-key TTL will be removed.${p.bucket.info.config.max_age ? " The bucket's TTL applies." : ""}` : `The TTL will be ${ttl}.`}</p>}
           {live(seen)?.lease && <p>The key stays on its lease, and is deleted when that ends. If the key is a lock, its holder stops.</p>}
           {live(seen)?.claim && <p>The key is a lock. Its holder stops, and nobody can take the lock until you delete the key.</p>}
-          {live(seen)?.session && <p>The key is ephemeral. It will belong to this page, and is deleted after you close the page.</p>}
+          {(live(seen)?.session || (!live(seen) && isEphemeral(p.bucket, p.name))) && <p>The key is ephemeral. It will belong to this page, and is deleted after you close the page.</p>}
           {wrong && !file && <p class="problem">{wrong}</p>}
           <Contradictions problems={problems} />
           <Reason bucket={p.bucket} value={reason} onInput={setReason} />
@@ -310,9 +338,9 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
       )}
       <Problem error={action.error} />
       <footer>
-        <button type="button" onClick={() => (draft ? back() : p.onClose(false))}>{draft ? "Back to editor" : "Cancel"}</button>
+        <button type="button" disabled={action.busy} onClick={() => (draft ? back() : p.onClose(false))}>{draft ? "Back to editor" : "Cancel"}</button>
         {draft ? (
-          problems && <button type="button" class="main" ref={focused} disabled={action.busy || (before !== null && same(before, draft) && ttl === ttlOf(seen))} onClick={store}>{problems.length ? "Save anyway" : "Save"}</button>
+          problems && <button type="button" class="main" ref={focused} disabled={action.busy || (before !== null && same(before, draft) && !ttlChanged)} onClick={store}>{problems.length ? "Save anyway" : "Save"}</button>
         ) : (
           <button type="button" class="main" title="Ctrl+S" onClick={review}>Review</button>
         )}
@@ -329,7 +357,7 @@ export function NewEntry({ bucket, below, onClose }: { bucket: Bucket; below: st
     <>
       <div class="head">
         <h2 class={chosen ? "key" : ""}>{chosen ? chosen.key : "New key"}</h2>
-        <button type="button" class="plain" aria-label="Close" onClick={() => onClose(null)}>✕</button>
+        <button type="button" class="plain" aria-label="Close" onClick={() => mayLeave() && onClose(null)}>✕</button>
       </div>
       {chosen ? (
         <Fresh bucket={bucket} chosen={chosen} onClose={onClose} />
@@ -337,7 +365,7 @@ export function NewEntry({ bucket, below, onClose }: { bucket: Bucket; below: st
         <form
           onSubmit={(e) => {
             e.preventDefault();
-            void action.run(async () => {
+            void action.attempt(async () => {
               if (!validKey.test(key)) throw new Error("A key can contain only letters, digits and - _ = /, with single dots between them.");
               const marker = await get(bucket, key);
               if (live(marker)) throw new Error(`${key} already exists.`);
@@ -362,8 +390,19 @@ function Fresh({ bucket, chosen, onClose }: { bucket: Bucket; chosen: { key: str
   return <Edit bucket={bucket} name={chosen.key} base={chosen.marker} current={entry ?? null} onClose={(saved) => onClose(saved ? chosen.key : null)} />;
 }
 
+const rereadBytesMax = 1 << 20;
+
 function History(p: { bucket: Bucket; name: string; latest: Entry | null; writable: boolean }) {
-  const { value: history, error } = useLoad(() => historyOf(p.bucket, p.name), [p.name, p.latest?.revision]);
+  // Old revisions can be removed without a new one. A small history is read again whenever the bucket has lost any.
+  const shown = useRef<Entry[]>([]);
+  const { last_seq, messages } = p.bucket.info.state;
+  const removed = shown.current.reduce((sum, e) => sum + e.size, 0) <= rereadBytesMax && `${last_seq - messages} ${retentionWindowOf(p.bucket)?.bytes}`;
+  const { value: history, error } = useLoad(async () => {
+    const { entries, unread } = await historyOf(p.bucket, p.name);
+    // An entry keeps its identity, so that an open directory is not unpacked again.
+    return { entries: entries.map((e) => shown.current.find((s) => s.revision === e.revision && same(s.value, e.value)) ?? e), unread };
+  }, [p.name, p.latest?.revision, epochOf(p.bucket), removed]);
+  shown.current = history?.entries ?? [];
   const value = history?.entries;
   const [pair, setPair] = useState<{ from: number | null; to: number | null }>({ from: null, to: null });
   const [back, setBack] = useState<Change | null>(null);

@@ -1,8 +1,9 @@
 // A bucket's stream purges and edits, which have no revision and so are not among its changes.
+import { useEffect } from "preact/hooks";
 import { exact } from "../format";
-import { Problem, useLoad } from "../parts/ui";
+import { refreshEvery, useLoad } from "../parts/load";
+import { Problem } from "../parts/ui";
 import { type Bucket, describeWriter, now, type Writer } from "../store";
-import { useTick } from "./buckets";
 
 interface SettingChange {
   name: string;
@@ -58,9 +59,11 @@ function summary(e: BucketEvent): string {
   return (e.partial ? "some revisions of " : "") + (keysOf(e) === ">" ? "all keys" : keysOf(e));
 }
 
-/** Events lists them, newest first. onShow opens a moment of the retention window, if the bucket has one. */
-export function Events({ bucket, pattern, onShow }: { bucket: Bucket; pattern: string; onShow?: (moment: string) => void }) {
-  const { value: events, error } = useLoad(() => eventsOf(bucket, pattern), [pattern, useTick()]);
+/** Events lists them, newest first. onShow opens a moment of the retention window, if the bucket has one. onEvent reports a new event. */
+export function Events({ bucket, pattern, onShow, onEvent }: { bucket: Bucket; pattern: string; onShow?: (moment: string) => void; onEvent?: () => void }) {
+  const { value: events, error } = useLoad(() => eventsOf(bucket, pattern), [pattern], refreshEvery);
+  const newest = events?.[0]?.time;
+  useEffect(() => void (newest && onEvent?.()), [newest]);
   if (!events?.length) return <Problem error={error} />;
   return (
     <ul class="events" aria-label="Purges and edits">

@@ -7,9 +7,10 @@ import type { KeyList } from "../keys";
 import { hasReport, liveness, type Report, reportKey, Reports, reportsMax } from "../reports";
 import { href } from "../route";
 import { matches, session } from "../session";
-import { type Bucket, keyCount } from "../store";
+import { type Bucket, epochOf, keyCount } from "../store";
 import { visible } from "../text";
-import { Ago, Empty, Loading, Problem, Unknown, useLoad } from "../parts/ui";
+import { useLoad } from "../parts/load";
+import { Ago, Empty, Loading, Problem, Unknown } from "../parts/ui";
 
 const rowsMax = 500;
 const sampled = 200; // keys at the start of the list
@@ -20,7 +21,7 @@ export function useHasReports(bucket: Bucket, list: KeyList): boolean {
   list.version.value;
   const length = (keyCount(bucket) ?? 0) <= reportsMax ? Math.min(list.length.value ?? 0, sampled) : 0;
   const keys = Array.from({ length }, (_, i) => list.at(i) ?? "").filter((key) => reportKey.test(key)).slice(0, samplesRead);
-  const seen = useMemo(() => ({ report: false }), [bucket.stream]); // A filter without matches does not take the table away.
+  const seen = useMemo(() => ({ report: false }), [epochOf(bucket)]); // A filter without matches does not take the table away.
   useLoad(async () => (seen.report ||= await hasReport(bucket, keys)), [keys.join(" ")]);
   return seen.report;
 }
@@ -110,7 +111,7 @@ function Host({ bucket, report: r, newest, selected }: { bucket: Bucket; report:
           title={live === null ? "The export ran once, is older than 0.9, or got no lease." : r.process && `Process ${r.process}`}>{liveText(r)}</span>
         {r.noLease && <small>no lease</small>}
       </td>
-      <td class="extra"><span class="key">{r.keys}</span><small>in {r.bucket}</small></td>
+      <td class="extra"><span class="key" title={r.keys}>{r.keys}</span><small>in {r.bucket}</small></td>
       <td class="extra"><Ago at={r.written} /></td>
     </tr>
   );

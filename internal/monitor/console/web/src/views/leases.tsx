@@ -4,12 +4,14 @@ import { count, plural, span } from "../format";
 import { Attached, type Lease, listLeases, type Lock, lockOf, mayRevoke, revoke } from "../leases";
 import { href } from "../route";
 import { tell } from "../session";
-import { type Bucket, describeWriter, type Entry, mayWrite, openBucket, remove } from "../store";
+import { type Bucket, describeWriter, type Entry, epochOf, mayWrite, remove } from "../store";
 import { glance } from "../text";
-import { Ago, Dialog, Empty, Loading, Problem, useAction, useKeys, useLoad } from "../parts/ui";
+import { useAction } from "../parts/action";
+import { useBucket, useLoad } from "../parts/load";
+import { Ago, Cancel, Dialog, Empty, Loading, Problem, useKeys } from "../parts/ui";
 import { closeSubview } from "../parts/focus";
-import { useTick } from "./buckets";
 
+const refreshEvery = 2_000; // A new waiter changes no key.
 const rowsMax = 200;
 const keysMax = 5; // shown for one lease
 
@@ -22,14 +24,14 @@ interface Ending {
 }
 
 export function LeasesView({ name }: { name: string }) {
-  const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
+  const { value: bucket, error } = useBucket(name);
   useKeys({ Escape: () => closeSubview("leases", name) });
-  if (error) return <main><Empty page title={`Cannot open ${name}`}><Problem error={error} /></Empty></main>;
+  if (error && !bucket) return <main><Empty page title={`Cannot open ${name}`}><Problem error={error} /></Empty></main>;
   return bucket ? <Holders bucket={bucket} /> : <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
 }
 
 function Holders({ bucket }: { bucket: Bucket }) {
-  const attached = useMemo(() => new Attached(bucket), [bucket]);
+  const attached = useMemo(() => new Attached(bucket), [epochOf(bucket)]);
   useEffect(() => {
     attached.open();
     return () => attached.close();
@@ -37,14 +39,17 @@ function Holders({ bucket }: { bucket: Bucket }) {
   const version = attached.version.value;
   const [filter, setFilter] = useState("");
   const [ending, setEnding] = useState<Ending | null>(null);
-  const keysOf = useMemo(() => attached.keysByOwner(), [version]);
-  const lockKeys = useMemo(() => attached.lockKeys().filter((key) => key.includes(filter)), [version, filter]);
-  const tick = useTick(2_000); // A new waiter changes no key.
-  const locks = useLoad(() => attached.locks(lockKeys.slice(0, rowsMax)), [lockKeys, tick]);
-  const leases = useLoad(() => listLeases(bucket), [tick, ending]);
+  const keysOf = useMemo(() => attached.keysByOwner(), [attached, version]);
+  const leases = useLoad(() => listLeases(bucket), [ending], refreshEvery);
   // In an audited bucket, a key names its writer even if that client is gone.
   const ownerOf = (l: Lease) => (l.owner ? describeWriter(l.owner) : attached.entries.get(keysOf.get(l.id)?.[0] ?? "")?.writer ?? "");
-  const matching = leases.value?.filter((l) => l.id.includes(filter) || ownerOf(l).includes(filter) || keysOf.get(l.id)?.some((key) => key.includes(filter)));
+  const named = new Set(leases.value?.filter((l) => l.id.includes(filter) || ownerOf(l).includes(filter)).map((l) => l.id));
+  const locks = useLoad(async () => {
+    if (!version) return null;
+    const keys = await attached.lockKeys(filter, named);
+    return { total: keys.length, rows: await attached.locks(keys.slice(0, rowsMax)) };
+  }, [attached, version, filter], refreshEvery);
+  const matching = leases.value?.filter((l) => named.has(l.id) || keysOf.get(l.id)?.some((key) => key.includes(filter)));
   // Every waiter of a lock has a lease without keys, and the server does not say which.
   const [showKeyless, setShowKeyless] = useState(false);
   const shown = matching?.filter((l) => l.keys > 0 || l.session || showKeyless || filter);
@@ -76,14 +81,14 @@ function Holders({ bucket }: { bucket: Bucket }) {
       <div class="scroll">
         <h2>Locks and leased keys</h2>
         <Problem error={attached.error.value ?? locks.error} />
-        {!version ? !attached.error.value && <p class="quiet">Reading the keys…</p> : lockKeys.length === 0 ? <p class="quiet">None.</p> : (
+        {!locks.value ? !attached.error.value && <p class="quiet">Reading the keys…</p> : locks.value.total === 0 ? <p class="quiet">None.</p> : (
           <table aria-label="Locks">
             <thead><tr><th>Key</th><th>Holder</th><th class="number">Token</th><th class="wide">Age</th><th>Waiters</th><td /></tr></thead>
             <tbody>
-              {locks.value?.map((l) => (
+              {locks.value.rows.map((l) => (
                 <tr key={l.entry.key}>
                   <td>{link(l.entry.key)}</td>
-                  <td>{glance(l.entry)}{!l.entry.lease && <small>no lease; stays listed if it crashes</small>}</td>
+                  <td class="holder">{glance(l.entry)}{!l.entry.lease && <small>no lease; stays listed if it crashes</small>}</td>
                   <td class="number">{l.token}</td>
                   <td class="wide"><Ago at={l.entry.created} /></td>
                   <td>
@@ -96,7 +101,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
             </tbody>
           </table>
         )}
-        <Omitted total={lockKeys.length} />
+        <Omitted total={locks.value?.total ?? 0} />
         <h2>Leases and sessions</h2>
         <Problem error={leases.error} />
         {matching?.length === 0 && <p class="quiet">None.</p>}
@@ -139,7 +144,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
 
 /** Ownership says whether a key is a lock, is leased or is ephemeral. */
 export function Ownership({ bucket, entry }: { bucket: Bucket; entry: Entry }) {
-  const { value: lock } = useLoad(() => lockOf(bucket, entry), [useTick(2_000)]);
+  const { value: lock } = useLoad(() => lockOf(bucket, entry), [entry.revision], refreshEvery);
   let text = entry.lease ? `deleted when lease ${entry.lease} ends` : "ephemeral";
   if (lock) text = `lock, held with token ${lock.token}; ${plural(lock.waiting, "waiter")}`;
   else if (entry.claim) text = "lock";
@@ -161,7 +166,7 @@ function Confirm({ ending, onClose }: { ending: Ending; onClose: () => void }) {
       <p>{ending.effect}</p>
       <Problem error={action.error} />
       <footer>
-        <button type="button" onClick={onClose}>Cancel</button>
+        <Cancel />
         <button type="button" class="danger" disabled={action.busy} onClick={confirm}>{ending.verb}</button>
       </footer>
     </Dialog>

@@ -1,17 +1,28 @@
 // The preview of a rollback, and its outcome.
-import { useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { count, plural } from "../format";
 import { type Moment, planRollback } from "../past";
 import { batchesOf, commitInBatches, mayEvict } from "../txn";
 import { tell } from "../session";
 import type { Bucket } from "../store";
+import { useAction } from "../parts/action";
+import { useLoad } from "../parts/load";
 import { Reason } from "../parts/reason";
-import { Dialog, Empty, Loading, Problem, useAction, useLoad } from "../parts/ui";
+import { Cancel, Dialog, Empty, Loading, Problem } from "../parts/ui";
 import { ChangeList } from "./changes";
 
 const skippedShownMax = 20;
 
-export function RollbackDialog(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: boolean; name: string; onClose: () => void }) {
+/** Target is what the user has chosen to roll back. bucket is as it was then, because the moment belongs to that history. */
+export interface Target {
+  bucket: Bucket;
+  pattern: string;
+  at: Moment;
+  followsGap?: boolean;
+  name: string;
+}
+
+export function RollbackDialog(p: Target & { onClose: () => void }) {
   const [attempt, setAttempt] = useState(0);
   const [reason, setReason] = useState(""); // It outlasts a failed attempt.
   return (
@@ -23,7 +34,8 @@ export function RollbackDialog(p: { bucket: Bucket; pattern: string; at: Moment;
 }
 
 function Preview(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: boolean; reason: string; onReason: (reason: string) => void; onClose: () => void; onAgain: () => void }) {
-  const { value: plan, error } = useLoad(() => planRollback(p.bucket, p.pattern, p.at), []);
+  const planning = useMemo(() => planRollback(p.bucket, p.pattern, p.at), []); // Only the user may replace a plan.
+  const { value: plan, error } = useLoad(() => planning, []);
   const [done, setDone] = useState(0);
   const action = useAction();
   const flag = p.at.before ? `--before ${p.at.before}` : `--to ${p.at.time ?? p.at.revision}`;
@@ -32,7 +44,7 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: 
       <>
         {error ? <Problem error={error} /> : <Loading text="Comparing with the present…" />}
         {isOutside(error) && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={p.followsGap ? "--before REVISION" : flag} />}
-        <footer><button type="button" onClick={p.onClose}>Close</button></footer>
+        <footer><Cancel label="Close" />{error !== null && <button type="button" onClick={p.onAgain}>Preview again</button>}</footer>
       </>
     );
   }
@@ -40,9 +52,9 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: 
   const transactions = batchesOf(plan.changes).length;
   const failed = Boolean(action.error);
   const run = () =>
-    action.run(async () => {
+    action.run(async (stop) => {
       const evicts = await mayEvict(p.bucket, changes, p.reason); // The bucket may have filled up since the preview.
-      await commitInBatches(p.bucket, plan.changes, setDone, p.reason);
+      await commitInBatches(p.bucket, plan.changes, setDone, p.reason, stop);
       tell(`Rolled back ${plural(changes.length, "key")}.${evicts ? " The bucket is nearly full, so that may have evicted keys." : ""}`, evicts);
       p.onClose();
     });
@@ -82,7 +94,7 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: 
       {failed && <p>{count(done)} of {plural(changes.length, "key")} confirmed as rolled back. A new preview shows the remaining changes.</p>}
       <footer>
         {action.busy && <progress value={done} max={changes.length} />}
-        <button type="button" autofocus onClick={p.onClose}>{failed || changes.length === 0 ? "Close" : "Cancel"}</button>
+        <Cancel autofocus label={failed || changes.length === 0 ? "Close" : "Cancel"} />
         {failed && <button type="button" class="main" onClick={p.onAgain}>Preview again</button>}
         {!failed && changes.length > 0 && (
           <button type="button" class="main" disabled={action.busy} onClick={run}>Roll back {plural(changes.length, "key")}</button>

@@ -3,10 +3,12 @@ import { signal } from "@preact/signals";
 import { useState } from "preact/hooks";
 import { serverName } from "../format";
 import { interruptions } from "../interruptions";
-import { entrance, message, notice, online, session, signIn, signOut } from "../session";
+import { ended, entrance, message, notice, online, session, signIn, signOut, silent } from "../session";
+import { whenOnline } from "../reload";
+import { mayLeave } from "../unfinished";
 import { href, route, type Route } from "../route";
 import { Dialog, Problem, useArrows, useKeys } from "../parts/ui";
-import { SignIn } from "./signin";
+import { SignIn, SignInForm } from "./signin";
 import { Buckets } from "./buckets";
 
 const tabs: { title: string; to: Route; views: Route["view"][] }[] = [
@@ -25,7 +27,7 @@ export function Shell() {
   const [help, setHelp] = useState(false);
   const s = session.value;
   const view = route.value.view;
-  const [stale] = interruptions.value.values();
+  const current = online.value && !silent.value && interruptions.value.size === 0;
 
   useArrows();
   useKeys({
@@ -47,12 +49,12 @@ export function Shell() {
             <a key={t.title} href={href(t.to)} aria-current={t.views.includes(view) ? "page" : undefined}>{t.title}</a>
           ))}
         </nav>
-        <span class={online.value && !stale ? "state good" : "state bad"} role="status" title={s.nc.info?.server_name}>{online.value ? serverName(s.nc.info?.server_name ?? "") : "Reconnecting…"}</span>
+        <span class={current ? "state good" : "state bad"} role="status" title={s.nc.info?.server_name}>{online.value ? serverName(s.nc.info?.server_name ?? "") : ended.value ? "Signed out" : "Reconnecting…"}</span>
         {s.user !== undefined && s.name && <span class="who" title={s.user ? `Account ${s.user.account_name ?? s.user.account}` : undefined}>{s.name}</span>}
         <button type="button" class="plain" title="Keyboard shortcuts (?)" aria-label="Keyboard shortcuts" onClick={() => setHelp(true)}>?</button>
-        <button type="button" class="plain" onClick={() => void signOut()}>{s.name ? "Sign out" : "Sign in"}</button>
+        <button type="button" class="plain" onClick={() => mayLeave() && void signOut()}>{s.name ? "Sign out" : "Sign in"}</button>
       </header>
-      {stale && <p class="problem" role="alert">Updates of {stale.bucket} have stopped, so this page may be out of date. Cause: {message(stale.error)}</p>}
+      {ended.value ? <SignInAgain /> : <Staleness />}
       <View />
       {notice.value && <div class={notice.value.bad ? "notice bad" : "notice"} role="status" onClick={() => (notice.value = null)}>{notice.value.text}</div>}
       {help && (
@@ -64,6 +66,29 @@ export function Shell() {
   );
 }
 
+/** Staleness says why the view may be out of date, if it may be. */
+function Staleness() {
+  const all = [...interruptions.value.values()];
+  const first = all.find((i) => i.bucket) ?? all[0];
+  if (!online.value || silent.value) {
+    return <p class="problem" role="alert">The server does not answer, so this page is stale. It is updated when the connection is back.</p>;
+  }
+  return first && <p class="problem" role="alert">Updates{first.bucket && ` of ${first.bucket}`} have stopped, so this page may be out of date. Cause: {message(first.error)}</p>;
+}
+
+/** SignInAgain renews a session that the server has ended, without removing the view that holds a draft. */
+function SignInAgain() {
+  const [open, setOpen] = useState(false);
+  return (
+    <>
+      <p class="problem" role="alert">
+        {ended.value} This page is stale, and stays open for your unsaved work. <button type="button" onClick={() => setOpen(true)}>Sign in again</button>
+      </p>
+      {open && <Dialog title="Sign in again" onClose={() => setOpen(false)}><SignInForm label="Sign in" onSignIn={signIn} /></Dialog>}
+    </>
+  );
+}
+
 const later = signal<typeof import("./later") | null>(null);
 const missing = signal<unknown>(null);
 let loading = false;
@@ -71,7 +96,7 @@ let loading = false;
 function load(): void {
   if (loading) return;
   loading = true;
-  import("./later").then((views) => (later.value = views), (err: unknown) => (missing.value = err));
+  whenOnline(() => import("./later")).then((views) => (later.value = views), (err: unknown) => (missing.value = err));
 }
 
 if (route.value.view !== "buckets") load();
@@ -88,7 +113,7 @@ function View() {
     case "bucket":
       return <BucketView key={r.bucket} name={r.bucket} selected={r.key} />;
     case "timeline":
-      return <TimelineView key={r.bucket} name={r.bucket} at={r.at} />;
+      return <TimelineView key={r.bucket} name={r.bucket} at={r.at} pattern={r.filter ?? ">"} />;
     case "leases":
       return <LeasesView key={r.bucket} name={r.bucket} />;
     case "cluster":

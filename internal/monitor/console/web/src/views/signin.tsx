@@ -1,6 +1,7 @@
 import { useState } from "preact/hooks";
 import type { Credentials } from "../session";
-import { Field, Problem, Submit, useAction } from "../parts/ui";
+import { useAction } from "../parts/action";
+import { Field, Problem, Submit } from "../parts/ui";
 
 const kinds: [Credentials["kind"], string][] = [
   ["password", "Password"], ["creds", "Creds file"], ["token", "Token"], ["nkey", "NKey"], ["none", "None"],
@@ -16,7 +17,7 @@ export function SignInForm(p: { label: string; onSignIn: (c: Credentials) => Pro
     const d = new FormData(form);
     const text = (name: string) => String(d.get(name) ?? "");
     const file = d.get("file");
-    await action.run(async () => {
+    await action.attempt(async () => {
       switch (kind) {
         case "password":
           return p.onSignIn({ kind, user: text("user"), password: text("password") });

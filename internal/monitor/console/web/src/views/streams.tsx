@@ -1,14 +1,14 @@
 // Streams and their consumers, to read: what is stored, and what waits.
 import type { ConsumerInfo } from "@nats-io/jetstream";
-import { count, plural, size, span } from "../format";
+import { count, plural, serverName, size, span } from "../format";
 import { go, href } from "../route";
 import { listStreams, now } from "../store";
-import { Empty, Problem, useLoad } from "../parts/ui";
-import { LastWrite, lateOf, Unavailable, useTick } from "./buckets";
+import { refreshEvery, useLoad } from "../parts/load";
+import { Empty, Problem } from "../parts/ui";
+import { LastWrite, lateOf, leaderOf, Unavailable } from "./buckets";
 
 export function Streams({ selected }: { selected: string | null }) {
-  const tick = useTick();
-  const { value, error } = useLoad(listStreams, [tick]);
+  const { value, error } = useLoad(listStreams, [], refreshEvery);
   const total = value ? value.streams.length + value.unavailable.length : 0;
   return (
     <main>
@@ -31,10 +31,10 @@ export function Streams({ selected }: { selected: string | null }) {
                     <td class="number">{count(s.state.messages)}</td>
                     <td class="number wide">{size(s.state.bytes)}</td>
                     <td class="number">{count(s.state.consumer_count)}</td>
-                    <td>{s.cluster?.leader ?? "none"}{late && <small class="bad">{late}</small>}</td>
+                    <td>{serverName(leaderOf({ info: s }))}{late && <small class="bad">{late}</small>}</td>
                     <td class="wide"><LastWrite info={s} /></td>
                   </tr>,
-                  name === selected && <tr key={name + "/"} class="inner"><td colSpan={7}><Consumers stream={name} tick={tick} /></td></tr>,
+                  name === selected && <tr key={name + "/"} class="inner"><td colSpan={7}><Consumers stream={name} /></td></tr>,
                 ];
               })}
             </tbody>
@@ -51,8 +51,8 @@ async function consumersOf(stream: string): Promise<ConsumerInfo[]> {
   return all;
 }
 
-function Consumers({ stream, tick }: { stream: string; tick: number }) {
-  const { value, error } = useLoad(() => consumersOf(stream), [stream, tick]);
+function Consumers({ stream }: { stream: string }) {
+  const { value, error } = useLoad(() => consumersOf(stream), [stream], refreshEvery);
   if (!value) return <Problem error={error} />;
   if (value.length === 0) return <p class="quiet">This stream has no consumers.</p>;
   return (

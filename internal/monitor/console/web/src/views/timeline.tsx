@@ -1,25 +1,53 @@
 // A bucket's changes on one side, and the bucket as it was at a moment on the other.
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { count, exact, plural, size } from "../format";
-import { checkPattern, hasLargeValues, type Moment, parseMoment, type PastEntry, readAt, retentionOf, type Revisions, splitBy, type State } from "../past";
+import { changesUpTo, checkPattern, hasLargeValues, type Moment, parseMoment, type PastEntry, readAt, retentionOf, type Revisions, splitBy, type State } from "../past";
 import { go, href } from "../route";
-import { type Bucket, type Entry, mayWrite, openBucket } from "../store";
+import { type Bucket, type Entry, epochOf, mayWrite, settingsOf } from "../store";
 import { type Change, Feed, stepOf } from "../timeline";
 import { glance } from "../text";
 import { closeSubview, useReturnFocus } from "../parts/focus";
 import { KeyName } from "../parts/key";
 import { List } from "../parts/list";
+import { useBucket, useLoad } from "../parts/load";
 import { Retained } from "../parts/retained";
 import { Difference, Value } from "../parts/directory";
-import { Empty, Loading, Problem, Since, Submit, useKeys, useLoad } from "../parts/ui";
+import { Empty, Loading, Problem, Since, Submit, useKeys } from "../parts/ui";
 import { Events } from "./events";
-import { BackupHint, Command, GapHint, isOutside, RollbackDialog } from "./rollback";
+import { BackupHint, Command, GapHint, isOutside, RollbackDialog, type Target } from "./rollback";
 
-export function TimelineView({ name, at }: { name: string; at: string | null }) {
-  const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
-  useKeys({ Escape: () => (at === null ? closeSubview("timeline", name) : go({ view: "timeline", bucket: name, at: null })) });
+export function TimelineView(p: { name: string; at: string | null; pattern: string }) {
+  const [target, setTarget] = useState<Target | null>(null); // It is kept here, so that no change of the bucket removes the dialog.
+  return (
+    <>
+      <Page {...p} onRollBack={setTarget} />
+      {target && <RollbackDialog {...target} onClose={() => setTarget(null)} />}
+    </>
+  );
+}
+
+/** problemOf returns the error that a check throws, or null. */
+function problemOf(check: () => unknown): unknown {
+  try {
+    check();
+    return null;
+  } catch (err) {
+    return err;
+  }
+}
+
+interface PageProps {
+  at: string | null;
+  pattern: string;
+  onRollBack: (target: Target) => void;
+}
+
+function Page({ name, ...p }: PageProps & { name: string }) {
+  const { value: bucket, error } = useBucket(name);
+  useKeys({ Escape: () => (p.at === null ? closeSubview("timeline", name) : go({ view: "timeline", bucket: name, at: null, filter: p.pattern })) });
   const back = <p><a href={href({ view: "bucket", bucket: name, key: null })}>Back to {name}</a></p>;
-  if (error) return <main><Empty page title={`Cannot open ${name}`}><Problem error={error} />{back}</Empty></main>;
+  const problem = problemOf(() => checkPattern(p.pattern)) ?? (!bucket && error);
+  if (problem) return <main><Empty page title={`Cannot open ${name}`}><Problem error={problem} />{back}</Empty></main>;
   if (!bucket) return <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
   if (!retentionOf(bucket)) {
     return (
@@ -33,33 +61,39 @@ export function TimelineView({ name, at }: { name: string; at: string | null }) 
       </main>
     );
   }
-  return <Timeline bucket={bucket} at={at} />;
+  return <Timeline key={epochOf(bucket)} bucket={bucket} {...p} />;
 }
 
-function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
-  const [pattern, setPattern] = useState(">");
+function Timeline({ bucket, at, pattern, onRollBack }: PageProps & { bucket: Bucket }) {
   const [invalid, setInvalid] = useState<unknown>(null);
-  const feed = useMemo(() => new Feed(bucket, pattern), [pattern]);
+  const feed = useMemo(() => new Feed(bucket, pattern), [pattern, settingsOf(bucket).audit]);
   useEffect(() => {
-    void feed.open();
+    feed.open();
     return () => feed.close();
   }, [feed]);
-  const show = (moment: string | null) => go({ view: "timeline", bucket: bucket.name, at: moment });
   useReturnFocus(at !== null);
 
+  const field = useRef<HTMLInputElement>(null);
+  useLayoutEffect(() => void (field.current!.value = pattern === ">" ? "" : pattern), [pattern]);
+  // Every step applies the filter in the field, even if it was not submitted. It returns that filter, or null if it is invalid.
+  const show = (moment: string | null) => {
+    const filter = field.current!.value.trim() || ">";
+    const problem = problemOf(() => checkPattern(filter));
+    setInvalid(problem);
+    if (problem) return null;
+    go({ view: "timeline", bucket: bucket.name, at: moment, filter });
+    return filter;
+  };
+  const rollBack = (target: Omit<Target, "bucket" | "pattern">) => {
+    const filter = show(at);
+    if (filter) onRollBack({ ...target, bucket, pattern: filter });
+  };
   const submit = (e: SubmitEvent) => {
     e.preventDefault();
-    const form = new FormData(e.currentTarget as HTMLFormElement);
-    const [filter, moment] = [String(form.get("filter")).trim() || ">", String(form.get("moment")).trim()];
-    try {
-      checkPattern(filter);
-      if (moment) parseMoment(moment);
-    } catch (err) {
-      return setInvalid(err);
-    }
-    setInvalid(null);
-    setPattern(filter);
-    show(moment || null);
+    const moment = String(new FormData(e.currentTarget as HTMLFormElement).get("moment")).trim();
+    const problem = problemOf(() => moment && parseMoment(moment));
+    if (problem) setInvalid(problem);
+    else show(moment || null);
   };
   const changes = feed.changes.value;
   const oldest = feed.oldest.value;
@@ -94,12 +128,13 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
         </p>
         <p class="about"><Retained bucket={bucket} /></p>
         <form class="tools" onSubmit={submit}>
-          <input type="search" name="filter" spellcheck={false} aria-label="Key filter" placeholder="All keys, or users.>" />
+          <input ref={field} type="search" name="filter" spellcheck={false} aria-label="Key filter" placeholder="All keys, or users.>"
+            onInput={(e) => e.currentTarget.value.trim() || show(at)} />
           <input key={at} type="search" name="moment" spellcheck={false} aria-label="Moment" placeholder="Revision, time or 10m ago" defaultValue={at ?? ""} />
           <Submit busy={false} class="">Show</Submit>
         </form>
         <Problem error={invalid ?? feed.error.value} />
-        <Events bucket={bucket} pattern={pattern} onShow={show} />
+        <Events bucket={bucket} pattern={pattern} onShow={show} onEvent={() => feed.reloadSoon()} />
         {newestGap && <p class="gap">{gapText(newestGap, pattern)}</p>}
         {!changes ? (
           !feed.error.value && <Loading text="Loading changes…" />
@@ -114,13 +149,14 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
         )}
         <p class="foot" role="status">
           {changes && plural(changes.length, "change") + (feed.more.value ? " loaded" : "")}
-          {feed.more.value && <button type="button" class="plain small" disabled={feed.busy.value} onClick={() => void feed.loadOlder()}>Load older</button>}
-          {feed.paused.value && <button type="button" class="plain small" onClick={() => void feed.open()}>Paused after many changes: show the newest</button>}
+          {feed.more.value && <button type="button" class="plain small" disabled={feed.busy.value} onClick={() => feed.loadOlder()}>Load older</button>}
+          {feed.paused.value && <button type="button" class="plain small" onClick={() => feed.open()}>Paused after many changes: show the newest</button>}
         </p>
       </section>
       {at !== null && (
         <section class="panel">
           <MomentPanel key={`${at} ${pattern}`} bucket={bucket} pattern={pattern} text={at} change={changes?.[selected]} onShow={show}
+            reloads={feed.reloads.value} unlisted={!!changes && selected < 0} onRollBack={rollBack}
             gap={changes && selected >= 0 ? gapAfter(stepOf(changes, selected)[0]) : null}
             followsGap={!!changes && selected >= 0 && !!gapBefore(stepOf(changes, selected)[1])} />
         </section>
@@ -152,8 +188,11 @@ interface ChangesProps {
 }
 
 function Changes(p: ChangesProps) {
+  const top = useRef({ revision: p.changes[0]?.revision, prepended: 0 }).current;
+  top.prepended += Math.max(0, p.changes.findIndex((e) => e.revision === top.revision));
+  top.revision = p.changes[0]?.revision;
   return (
-    <List length={p.changes.length} row={p.hasGaps ? 68 : 52} label="Changes" selected={p.selected} onSelect={p.onOpen} onOpen={p.onOpen}>
+    <List length={p.changes.length} row={p.hasGaps ? 68 : 52} label="Changes" prepended={top.prepended} selected={p.selected} onSelect={p.onOpen} onOpen={p.onOpen}>
       {(i) => {
         const e = p.changes[i]!;
         const [newest, oldest] = stepOf(p.changes, i);
@@ -186,12 +225,29 @@ interface MomentProps {
   change: Entry | undefined; // the selected one
   gap: Revisions | null; // directly after it
   followsGap: boolean;
+  unlisted: boolean; // the loaded changes do not include the moment
+  reloads: number; // see Feed
   onShow: (moment: string | null) => void;
+  onRollBack: (target: Omit<Target, "bucket" | "pattern">) => void;
 }
 
-function MomentPanel(p: MomentProps) {
-  const { value: state, error } = useLoad(async () => readAt(p.bucket, p.pattern, parseMoment(p.text)), []);
-  const [rolling, setRolling] = useState<"before" | "to" | null>(null);
+/** changeAt reads the change with a typed revision, or returns null if that did not change a selected key. */
+async function changeAt(b: Bucket, pattern: string, text: string): Promise<Pick<MomentProps, "change" | "followsGap"> | null> {
+  const { revision } = parseMoment(text);
+  if (!revision) return null;
+  const { entries: [change, previous], missing } = await changesUpTo(b, pattern, revision, 2);
+  return change?.revision === revision ? { change, followsGap: missing.some((r) => r.from < revision && r.to > (previous?.revision ?? 0)) } : null;
+}
+
+function MomentPanel(props: MomentProps) {
+  const { value: typed } = useLoad(async () => (props.unlisted ? changeAt(props.bucket, props.pattern, props.text) : null), [props.unlisted]);
+  const p = { ...props, ...(props.unlisted ? typed : null) };
+  const resolved = useRef<Moment | null>(null); // A reload must not move a moment such as "10m ago".
+  const { value, error } = useLoad(async () => readAt(p.bucket, p.pattern, resolved.current ?? parseMoment(p.text)), [p.reloads]);
+  resolved.current ??= value?.at ?? null;
+  const state = error ? null : value;
+  const undo = ({ revision, transaction }: Entry) =>
+    p.onRollBack({ at: { before: revision }, followsGap: p.followsGap, name: `the state before revision ${transaction || revision}` });
   const name = state?.at.time ? exact(new Date(state.at.time)) : /^\d+$/.test(p.text) ? `revision ${p.text}` : p.text;
   const transaction = state?.transaction && state.transaction.from < state.transaction.to ? state.transaction : null;
   const previous = (transaction?.from ?? state?.at.revision ?? 0) - 1;
@@ -204,9 +260,9 @@ function MomentPanel(p: MomentProps) {
         <div class="actions">
           {state && previous >= state.oldest.revision && jump(previous, transaction ? "Before this transaction" : "Previous revision")}
           {split && jump(split.to, "After this transaction")}
-          {p.change && mayWrite(p.bucket) && <button type="button" class="main" onClick={() => setRolling("before")}>Undo from this change…</button>}
+          {p.change && mayWrite(p.bucket) && <button type="button" class="main" onClick={() => undo(p.change!)}>Undo from this change…</button>}
           {state && !split && mayWrite(p.bucket) && (
-            <button type="button" class={p.change ? "" : "main"} onClick={() => setRolling("to")}>Roll back to here…</button>
+            <button type="button" class={p.change ? "" : "main"} onClick={() => p.onRollBack({ at: state.at, name })}>Roll back to here…</button>
           )}
           <button type="button" class="plain" aria-label="Close" onClick={() => p.onShow(null)}>✕</button>
         </div>
@@ -224,26 +280,21 @@ function MomentPanel(p: MomentProps) {
         </p>
       )}
       {transaction && !split && <p class="quiet">Revisions {transaction.from} to {transaction.to} are one transaction.</p>}
-      {p.change && <ChangeDetail key={p.change.revision} bucket={p.bucket} change={p.change} />}
+      {p.change && <ChangeDetail key={p.change.revision} bucket={p.bucket} change={p.change} reloads={p.reloads} />}
       {state && <Keys state={state} />}
-      {state && rolling === "to" && <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={state.at} name={name} onClose={() => setRolling(null)} />}
-      {p.change && rolling === "before" && (
-        <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={{ before: p.change.revision }} followsGap={p.followsGap}
-          name={`the state before revision ${p.change.transaction || p.change.revision}`} onClose={() => setRolling(null)} />
-      )}
     </>
   );
 }
 
 /** ChangeDetail shows what one revision did to its key. */
-function ChangeDetail({ bucket, change }: { bucket: Bucket; change: Entry }) {
+function ChangeDetail({ bucket, change, reloads }: { bucket: Bucket; change: Entry; reloads: number }) {
   const { value: sides, error } = useLoad(async () => {
     const read = async (at: Moment) => (await readAt(bucket, change.key, at)).entries[0];
     // Where the window starts after the previous revision, the server still knows the state before this one.
     const earlier = read({ revision: change.revision - 1 }).catch((err) => (isOutside(err) ? read({ before: change.revision }) : Promise.reject(err)));
     return Promise.all([earlier, read({ revision: change.revision })]);
-  }, []);
-  const [before, after] = (sides ?? []).map((e) => (e?.operation === "PUT" && !e.erased ? e.value : null));
+  }, [reloads]);
+  const [before, after] = ((!error && sides) || []).map((e) => (e?.operation === "PUT" && !e.erased ? e.value : null));
   return (
     <div class="detail">
       <p class="about">

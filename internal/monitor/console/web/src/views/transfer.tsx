@@ -2,24 +2,43 @@
 import { useState } from "preact/hooks";
 import { branch, type Change, changesMax, live, moved } from "../changes";
 import { load, parse, print, save } from "../file";
-import { plural } from "../format";
+import { plural, someOf } from "../format";
+import { isTemporary } from "../lifetime";
 import { tell } from "../session";
-import { type Bucket, type Entry, read, validKey } from "../store";
-import { Dialog, Field, Problem, Submit, useAction } from "../parts/ui";
+import { type Bucket, type Entry, readsAll, requireAll, storable, validKey } from "../store";
+import { read } from "../watch";
+import { useAction } from "../parts/action";
+import { useLoad } from "../parts/load";
+import { Cancel, Dialog, Field, Problem, Submit } from "../parts/ui";
 import { Changes } from "./changes";
+
+const below = (path: string) => (path ? path + ".>" : ">");
+
+/** hiddenKeys returns the warning for a user whose grants may hide keys of a branch, or "". */
+async function hiddenKeys(b: Bucket, path: string): Promise<string> {
+  return (await readsAll(b, below(path))) ? "" : `The export may be incomplete, because you may not read all keys that match ${below(path)}.`;
+}
+
+function temporaryKeys(entries: Entry[]): string {
+  const names = someOf(entries.filter(isTemporary).map((e) => e.key));
+  return names && `An import makes these keys permanent, because an export has no leases or TTLs: ${names}`;
+}
 
 export function Export(p: { bucket: Bucket; path: string; onClose: () => void }) {
   const [format, setFormat] = useState<"json" | "yaml">("yaml");
   const action = useAction();
+  const { value: hidden } = useLoad(() => hiddenKeys(p.bucket, p.path), []);
   return (
     <Dialog title={`Export ${p.path || p.bucket.name}`} onClose={p.onClose}>
       <form
         onSubmit={(e) => {
           e.preventDefault();
-          void action.run(async () => {
+          void action.attempt(async (stop) => {
             const entries = await branch(p.bucket, p.path);
-            save(`${p.path || p.bucket.name}.${format}`, await print(entries, format));
-            tell(`${plural(entries.length, "key")} exported.`);
+            const warnings = [await hiddenKeys(p.bucket, p.path), temporaryKeys(entries)].filter(Boolean);
+            stop.throwIfAborted();
+            save(`${p.path || p.bucket.name}.${format}`, print(entries, format));
+            tell([`${plural(entries.length, "key")} exported.`, ...warnings].join(" "), warnings.length > 0);
             p.onClose();
           });
         }}
@@ -29,9 +48,10 @@ export function Export(p: { bucket: Bucket; path: string; onClose: () => void })
             <label key={f}><input type="radio" name="format" checked={f === format} onChange={() => setFormat(f)} />{f.toUpperCase()}</label>
           ))}
         </div>
+        {hidden && <p class="meanwhile">{hidden}</p>}
         <p class="quiet">From the command line: <code>cleat kv export {p.bucket.name}{p.path && ` '${p.path}.>'`}</code></p>
         <Problem error={action.error} />
-        <footer><button type="button" onClick={p.onClose}>Cancel</button><Submit busy={action.busy}>Export</Submit></footer>
+        <footer><Cancel /><Submit busy={action.busy}>Export</Submit></footer>
       </form>
     </Dialog>
   );
@@ -47,17 +67,23 @@ async function planned(b: Bucket, wanted: Map<string, Uint8Array>, path: string,
   if (wanted.size > changesMax) throw new Error(`The file has more than ${changesMax} keys. Use cleat kv import.`);
   const before = new Map<string, Entry>();
   const keys = [...wanted.keys()];
+  const outside = keys.filter((key) => path && !(key + ".").startsWith(path + "."));
+  if (outside.length > 0) throw new Error(`These keys are outside the branch: ${someOf(outside)}. Start them with "${path}.", or use the bucket's Import.`);
+  if (prune) await requireAll(b, below(path), "Deleting the keys that are not in the file");
   for (let i = 0; i < keys.length; i += 200) {
     await read(b, { patterns: keys.slice(i, i + 200) }, (e) => before.set(e.key, e));
   }
   const changes: Change[] = keys.map((key) => ({ key, before: before.get(key) ?? null, after: wanted.get(key)! }));
   const kept: string[] = [];
   for (const e of prune ? await branch(b, path) : []) {
-    if (wanted.has(e.key)) continue;
-    if (e.lease || e.session || e.claim) kept.push(e.key);
+    if (wanted.has(e.key) || !storable(e.key)) continue;
+    if (e.lease || e.session || e.claim || e.key.includes("._cleat.")) kept.push(e.key);
     else changes.push({ key: e.key, before: e, after: null });
   }
-  const names = kept.slice(0, 10).join(", ") + (kept.length > 10 ? `, and ${kept.length - 10} more` : "");
+  if (keys.every((key) => key.split(".").at(-1) === "_shape") && changes.some((c) => c.after === null)) {
+    throw new Error("The file has no keys, so the import would only delete. If you mean that, use cleat kv import --allow-empty.");
+  }
+  const names = someOf(kept);
   return { changes, note: names && `The keys of leases, sessions and locks are kept: ${names}` };
 }
 
@@ -66,17 +92,18 @@ export function Import(p: { bucket: Bucket; path: string; onClose: () => void })
   const [prune, setPrune] = useState(false);
   const [plan, setPlan] = useState<Plan | null>(null);
   const action = useAction();
-  if (plan) return <Changes bucket={p.bucket} title={`Import into ${p.bucket.name}`} verb="Import" atomic {...plan} onClose={p.onClose} />;
+  const draft = text.trim() && "Your import";
+  if (plan) return <Changes bucket={p.bucket} title={`Import into ${p.bucket.name}`} verb="Import" atomic {...plan} draft={draft} onBack={() => setPlan(null)} onClose={p.onClose} />;
   const choose = (file?: File) => {
-    if (file) void action.run(async () => setText(await load(file)));
+    if (file) void action.attempt(async () => setText(await load(file)));
   };
   const where = p.path ? `under ${p.path}` : "in the bucket";
   return (
-    <Dialog title={`Import into ${p.bucket.name}`} wide onClose={p.onClose}>
+    <Dialog title={`Import into ${p.bucket.name}`} wide draft={draft} onClose={p.onClose}>
       <form
         onSubmit={(e) => {
           e.preventDefault();
-          void action.run(async () => setPlan(await planned(p.bucket, await parse(text), p.path, prune)));
+          void action.attempt(async () => setPlan(await planned(p.bucket, parse(text), p.path, prune)));
         }}
       >
         <Field label="File" hint="A flat JSON or YAML mapping from keys to values. For nested files and other formats, use cleat kv import">
@@ -87,7 +114,7 @@ export function Import(p: { bucket: Bucket; path: string; onClose: () => void })
         </Field>
         <label class="check"><input type="checkbox" checked={prune} onChange={(e) => setPrune(e.currentTarget.checked)} />Delete keys {where} that are not in the file</label>
         <Problem error={action.error} />
-        <footer><button type="button" onClick={p.onClose}>Cancel</button><Submit busy={action.busy} disabled={!text.trim()}>Preview</Submit></footer>
+        <footer><Cancel /><Submit busy={action.busy} disabled={!text.trim()}>Preview</Submit></footer>
       </form>
     </Dialog>
   );
@@ -107,7 +134,7 @@ export function Move(p: { bucket: Bucket; from: string; below: boolean; keep: bo
       <form
         onSubmit={(e) => {
           e.preventDefault();
-          void action.run(async () => {
+          void action.attempt(async () => {
             if (!validKey.test(to)) throw new Error("A key can contain only letters, digits and - _ = /, with single dots between them.");
             if (p.below && (to + ".").startsWith(p.from + ".")) throw new Error("The new name cannot be inside the same branch.");
             const all = await moved(p.bucket, p.from, to, p);
@@ -121,7 +148,7 @@ export function Move(p: { bucket: Bucket; from: string; below: boolean; keep: bo
           <input autofocus spellcheck={false} value={to} onInput={(e) => setTo(e.currentTarget.value.trim())} />
         </Field>
         <Problem error={action.error} />
-        <footer><button type="button" onClick={() => p.onClose(null)}>Cancel</button><Submit busy={action.busy} disabled={to === p.from || !to}>Preview</Submit></footer>
+        <footer><Cancel /><Submit busy={action.busy} disabled={to === p.from || !to}>Preview</Submit></footer>
       </form>
     </Dialog>
   );
