@@ -220,7 +220,7 @@ test("a host is green only at the newest revision of its keys, and its output is
   await kv("del doomed --force");
   await see("not compared", host("orphan"));
 
-  await kv("edit reports --ttl 1s");
+  await kv("edit reports --ttl 1s --force");
   await see("No reports");
 });
 
@@ -233,7 +233,7 @@ test("a key that expires without a marker leaves the page, and can come back", a
     await row.waitFor();
     await see(/^Revision \d$/);
     if (editing) await button("Edit").click();
-    await kv("edit brief --ttl 1s");
+    await kv("edit brief --ttl 1s --force");
     await see(editing ? "This key has expired or was removed" : "Key not found");
     await see("No keys yet");
     await kv("edit brief --ttl 1h");
@@ -252,7 +252,7 @@ test("expired keys also leave a list that is read in pages", async () => {
   await go("bucket/paged");
   await see("5,400 keys, including delete markers");
   await page.getByRole("option").locator("time").first().waitFor();
-  await kv("edit paged --ttl 1s");
+  await kv("edit paged --ttl 1s --force");
   await see("No keys yet");
 });
 
