@@ -121,7 +121,8 @@ func testServerWithoutAnythingJoinsAsNew(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if !strings.HasPrefix(path, "data/"+"reserve") && path != "data/lock" {
+		// The timeline and the peers' positions name their servers, so they can stay.
+		if !strings.HasPrefix(path, "data/"+"reserve") && !slices.Contains([]string{"data/lock", "data/timeline", "data/" + host.SeenFile}, path) {
 			held++
 		}
 	}
