@@ -133,6 +133,9 @@ func (s *Stream) endSchedules(orphans []stream.Schedule) bool {
 // message ids cannot fill a server with a small limit. Messages are never refused because of it, since the usage that
 // the API reports would not explain that.
 func (c *Cluster) barAuxiliary(streams []*Stream, messages quota.Bytes) {
+	if c.opts.Allowance == nil {
+		return
+	}
 	type owner struct {
 		account string
 		memory  bool
