@@ -1,0 +1,13 @@
+// Package clients runs one list of scenarios with cleat's packages for Go, JavaScript and Python, against three real servers.
+//
+// The same program exists in each language, in testdata. It connects to the servers in the order of NATS_URL, opens the bucket
+// in its first argument, registers members.NAME, locks lock.NAME, and opens a view of "data.>". The second argument is NAME, and the
+// third the TTL in seconds. It then answers each line of its input with a line of JSON:
+//
+//	get KEY, touch KEY   the value's size, or -1
+//	put KEY SIZE
+//	incr KEY             the new number
+//	view FILTER          opens and closes another view
+//	close                closes the first view
+//	status               whether it holds the lock, its server, and what its view has shown since the last status
+package clients

@@ -1,0 +1,45 @@
+// @ts-check
+// The JavaScript program of the scenarios; see ../doc.go.
+import { createInterface } from "node:readline";
+import { connect, LockError } from "@cleatkv/client";
+
+const { NATS_URL = "", NATS_CA: caFile, NATS_USER: user, NATS_PASSWORD: pass } = process.env;
+const [bucket, name, seconds] = process.argv.slice(2);
+const ttl = Number(seconds) * 1000;
+const client = await connect(NATS_URL, { noRandomize: true, timeout: 30_000, ...caFile ? { tls: { caFile }, user, pass } : {} });
+const b = await client.bucket(bucket);
+await b.register(`members.${name}`, name, { ttl });
+const view = await b.view("data.>");
+const lock = await b.lock(`lock.${name}`, { ttl });
+
+/** @type {object[]} */
+const shown = [];
+void (async () => {
+  for await (const snapshot of view) shown.push(Object.fromEntries(Array.from(snapshot, ([key, entry]) => [key, entry.string()])));
+})();
+
+/** @param {string[]} words */
+async function call([verb, key, size]) {
+  if (verb === "put") return b.put(key, new Uint8Array(Number(size)));
+  if (verb === "close") return view.close();
+  if (verb === "incr") return b.increment(key);
+  if (verb === "view") return (await b.view(key)).close();
+  return (await (verb === "get" ? b.get(key) : b.touch(key)))?.value.length ?? -1;
+}
+
+/** @param {string} line */
+async function answer(line) {
+  if (line === "status") {
+    const server = client.nc.info ? client.nc.getServer() : "";
+    return { held: !lock.signal.aborted, server, stale: view.error?.message ?? "", shown: shown.splice(0) };
+  }
+  try {
+    return { number: await call(line.split(" ")) };
+  } catch (error) {
+    if (!(error instanceof LockError)) throw error;
+    return { code: error.code, error: error.message };
+  }
+}
+
+for await (const line of createInterface({ input: process.stdin })) console.log(JSON.stringify(await answer(line)));
+await client.close();

@@ -1,0 +1,70 @@
+"""The Python program of the scenarios; see ../doc.go."""
+
+import asyncio
+import json
+import os
+import ssl
+import sys
+from typing import Any
+
+import cleatkv
+
+CODES = {cleatkv.OutcomeUnknown: "unknown", cleatkv.Timeout: "timeout", cleatkv.Denied: "refused"}
+
+
+async def call(b: cleatkv.Bucket, verb: str, key: str, size: str = "") -> int:
+    if verb == "put":
+        return await b.put(key, bytes(int(size)))
+    if verb == "incr":
+        return await b.increment(key)
+    if verb == "view":
+        async with b.view(key):
+            return 0
+    value = await (b.get(key) if verb == "get" else b.touch(key))
+    return -1 if value is None else len(value)
+
+
+async def main(bucket: str, name: str, ttl: int) -> None:
+    options: cleatkv.ConnectOptions = {"dont_randomize": True}
+    if ca := os.environ.get("NATS_CA"):
+        options["tls"] = ssl.create_default_context(cafile=ca)
+        options["user"], options["password"] = os.environ["NATS_USER"], os.environ["NATS_PASSWORD"]
+    client = await cleatkv.connect(os.environ["NATS_URL"], timeout=30, **options)
+    b = await client.bucket(bucket)
+    await b.register(f"members.{name}", name, ttl=ttl)
+    view = await b.view("data.>")
+    locked: asyncio.Future[cleatkv.Lock] = asyncio.Future()
+    shown: list[dict[str, str]] = []
+
+    async def hold() -> None:
+        async with b.lock(f"lock.{name}", ttl=ttl) as held:
+            locked.set_result(held)
+            await asyncio.Future()
+
+    async def follow() -> None:
+        async for snapshot in view:
+            shown.append({key: value.decode() for key, value in snapshot.items()})
+
+    tasks = [asyncio.create_task(hold()), asyncio.create_task(follow())]
+    held = await locked
+    while words := (await asyncio.to_thread(sys.stdin.readline)).split():
+        reply: dict[str, Any]
+        if words == ["status"]:
+            url = client.nc.connected_url
+            reply = {"held": held.held, "server": url.netloc if url else "", "stale": str(view.error or "")}
+            reply["shown"] = shown.copy()
+            shown.clear()
+        elif words == ["close"]:
+            await view.close()
+            reply = {}
+        else:
+            try:
+                reply = {"number": await call(b, *words)}
+            except cleatkv.Error as error:
+                reply = {"code": CODES.get(type(error), "other"), "error": str(error)}
+        print(json.dumps(reply), flush=True)
+    for task in tasks:
+        task.cancel()
+
+
+asyncio.run(main(sys.argv[1], sys.argv[2], int(sys.argv[3])))
