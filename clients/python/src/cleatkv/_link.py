@@ -60,7 +60,7 @@ class Link:
 
     @property
     def is_closed(self) -> bool:
-        return self._closed or self.nc.is_closed
+        return self._closed or self.nc.is_closed or self.nc.is_draining  # A drain ends the subscription for replies.
 
     @property
     def max_payload(self) -> int:
@@ -68,7 +68,7 @@ class Link:
 
     @property
     def connected(self) -> bool:
-        return self._subscription is not None and self.nc.is_connected and not self._closed
+        return self._subscription is not None and self.nc.is_connected and not self.is_closed
 
     @property
     def reconnects(self) -> int:
