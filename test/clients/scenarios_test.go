@@ -177,16 +177,18 @@ func hang(w *world) {
 
 	// While all servers hang, a view must say that it is not current.
 	signal(syscall.SIGSTOP, w.Servers...)
-	began := time.Now()
-	w.await(func(_ *app, status reply) error {
-		if status.Stale == "" {
-			return errors.New("the view claims to be current")
+	limit := time.Now().Add(effort.Pick(time.Minute, 3500*time.Millisecond))
+	w.each(func(a *app) error {
+		for ; ; time.Sleep(50 * time.Millisecond) {
+			late := time.Now().After(limit)
+			if status := a.ask("status"); status.Stale != "" || status.err() != nil {
+				return status.err()
+			}
+			if late {
+				return errors.New("the view still claims to be current")
+			}
 		}
-		return nil
 	})
-	if took := time.Since(began); took > effort.Pick(time.Minute, 3500*time.Millisecond) {
-		w.t.Errorf("the programs needed %s to notice", took)
-	}
 	signal(syscall.SIGCONT, w.Servers...)
 	w.awaitViews()
 }

@@ -74,8 +74,12 @@ func main() {
 		options = append(options, nats.RootCAs(ca), nats.UserInfo(os.Getenv("NATS_USER"), os.Getenv("NATS_PASSWORD")))
 	}
 	nc := must(nats.Connect(os.Getenv("NATS_URL"), options...))
+	var opening []cleatkv.OpenOption
+	if os.Args[1] != "slow-link" { // It would leave a server whose renewals wait behind a slow write for 2.5 s.
+		opening = append(opening, cleatkv.SwitchServers())
+	}
 	// Unlike the other packages, this one does not extend the timeout of a slow write.
-	b := must(cleatkv.Open(ctx, must(jetstream.New(nc, jetstream.WithDefaultTimeout(15*time.Second))), os.Args[1], cleatkv.SwitchServers()))
+	b := must(cleatkv.Open(ctx, must(jetstream.New(nc, jetstream.WithDefaultTimeout(15*time.Second))), os.Args[1], opening...))
 	must(b.Register(ctx, "members."+name, []byte(name), ttl))
 	view := must(b.View(ctx, "data.>"))
 	lock := must(b.Lock(ctx, "lock."+name, ttl))
