@@ -115,7 +115,7 @@ chaos: build deps ## Inject CYCLES faults into real servers: SUITE=cluster-kill,
 sim: ## Simulate clusters from seeds: RUN='-for 2h' or RUN='-seeds 500'. SUITE=planted looks for the planted bugs.
 	scripts/sim.sh "$(SUITE)" $(RUN)
 
-bench: build ## Measure cleat beside nats-server and etcd, and rewrite the manual's figures. ARGS=-help lists the options.
+bench: build deps ## Measure cleat beside nats-server and etcd, and rewrite the manual's figures. ARGS=-help lists the options.
 	cd bench && go run . $(ARGS)
 
 pgo: build ## Regenerate cmd/cleat/default.pgo, the CPU profile that optimizes every build of the server. Needs an idle machine.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Lints, packs or tests the packages in clients/: clients.sh lint|pack|test [js|python]. scripts/deps.sh installs the tools.
-# lint also checks the programs in examples/.
+# lint also checks the programs that use them.
 # The tests install each package in a temporary directory, and run it and the examples against the server CLEAT (default bin/cleat).
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -8,8 +8,8 @@ root=$PWD cleat=${CLEAT:-$PWD/bin/cleat} packages=$PWD/dist/clients work=$(mktem
 trap 'rm -rf "$work"' EXIT
 
 venv=$root/bin/venv/bin
-js_programs=(examples/*/*.mjs)
-python_programs=(examples/*/*.py)
+js_programs=(examples/*/*.mjs bench/packages/*.mjs test/clients/testdata/*.mjs)
+python_programs=(examples/*/*.py bench/packages/*.py test/clients/testdata/*.py)
 
 can_js() { [ -x clients/js/node_modules/.bin/tsc ] && [ -x clients/js-client/node_modules/.bin/tsc ]; }
 
