@@ -10,11 +10,15 @@ const budgetStep = 4 << 10
 // QueueBytesMax bounds the commands in one queue of a group, whether they wait for a leader or to be proposed by it.
 const QueueBytesMax = 64 << 20
 
+// budgetMin is what an account may hold even if the server's budget is used up.
+const budgetMin = 2 << 20
+
 // Budget bounds the memory of the commands that the groups of one account have accepted and not yet applied. Concurrent
 // callers may each exceed it by one command. A nil Budget enforces only QueueBytesMax.
 type Budget struct {
-	Limit int64
-	used  atomic.Int64
+	Limit  int64
+	Server *Budget // is charged too, for all accounts; may be nil
+	used   atomic.Int64
 }
 
 // Fits reports whether both a queue that holds queued bytes and the budget have room for a command of size bytes.
@@ -23,13 +27,18 @@ func (b *Budget) Fits(queued, size int) bool {
 	if queued > QueueBytesMax {
 		return false
 	}
-	return b == nil || queued <= budgetStep || b.used.Load()+int64(size) <= b.Limit
+	if b == nil || queued <= budgetStep {
+		return true
+	}
+	used := b.used.Load() + int64(size)
+	return used <= b.Limit && (used <= budgetMin || b.Server.Fits(queued-size, size))
 }
 
 // Add charges bytes, or releases them if negative.
 func (b *Budget) Add(bytes int) {
 	if b != nil {
 		b.used.Add(int64(bytes))
+		b.Server.Add(bytes)
 	}
 }
 

@@ -38,3 +38,17 @@ func TestBudgetSpansReplicas(t *testing.T) {
 		t.Errorf("%d bytes are still charged", budget.Used())
 	}
 }
+
+func TestBudgetSpansAccounts(t *testing.T) {
+	const size = 1 << 20
+	server := &Budget{Limit: 10 * size}
+	for i, want := range []int64{8 * size, 2 * size, budgetMin} {
+		account := &Budget{Limit: 8 * size, Server: server}
+		for account.Fits(0, size) {
+			account.Add(size)
+		}
+		if account.Used() != want {
+			t.Errorf("account %d holds %d bytes, want %d", i, account.Used(), want)
+		}
+	}
+}

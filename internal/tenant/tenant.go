@@ -14,6 +14,7 @@
 //	quota.heldBytesMax        64  account     copies that wait for a usage count    refused
 //	replica.QueueBytesMax     64  stream      commands that are not proposed yet    refused
 //	cluster.streamIntakeMax  256  account     commands that are not applied yet     refused
+//	cluster.serverIntake     48+  server      the same, under a memory limit        refused
 //	peer.laneBytesMax         64  connection  frames on their way to the leader     refused
 //	replica.inflightBytesMax   8  stream      log entries that are not applied yet  the next entry waits
 //

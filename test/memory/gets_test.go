@@ -34,8 +34,8 @@ func TestWaitingRequests(t *testing.T) {
 			return publish("$JS.API.DIRECT.GET.KV_b0", "_INBOX.flood", last+strings.Repeat(" ", 200_000))
 		}, true},
 		{"gets through the API", 1, func(string) string { return publish("$JS.API.STREAM.MSG.GET.KV_b0", "_INBOX.flood", last) }, true},
-		{"small puts", 3, func(b string) string { return publish("$KV."+b+".key0", "_INBOX.flood", "v") }, true},
-		{"large puts", 3, func(b string) string { return publish("$KV."+b+".key0", "_INBOX.flood", strings.Repeat("v", 100_000)) }, true},
+		{"small puts", 9, func(b string) string { return publish("$KV."+b+".key0", "_INBOX.flood", "v") }, true},
+		{"large puts", 9, func(b string) string { return publish("$KV."+b+".key0", "_INBOX.flood", strings.Repeat("v", 100_000)) }, true},
 		{"missing buckets", 1, func(string) string { return publish("$JS.API.STREAM.INFO.KV_missing", "_INBOX.flood", "") }, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -55,9 +55,12 @@ func TestWaitingRequests(t *testing.T) {
 
 			s.pause(leader)
 			s.pause(followers[1]) // So that no election ends the wait.
+			defer s.resume(leader)
+			defer s.resume(followers[1])
 			var clients sync.WaitGroup
 			for i := range tt.buckets {
 				c, request := s.dialRaw(follower), tt.request(fmt.Sprint("b", i))
+				check(t, c.SetWriteBuffer(256<<10)) // The server has to read all of it in the end.
 				requests := strings.Repeat(request, 1+100_000/len(request))
 				clients.Go(func() {
 					// After a failed write, the read below fails too.

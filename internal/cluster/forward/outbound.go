@@ -20,6 +20,8 @@ type forwarded struct {
 	route *Route
 	epoch uint64
 	frame []byte
+
+	charged int // to the route's budget
 }
 
 // forwardedPool recycles the forwarded values of completed commands, unless their frame buffer is large.
@@ -27,8 +29,15 @@ var forwardedPool = sync.Pool{New: func() any { return new(forwarded) }}
 
 const commandHeaderMax = 7 * 8 // encoded bytes
 
+// commandsCounted is enough commands in flight for a route not to count as idle; see replica.Budget.
+const commandsCounted = 16
+
 // forward sends a command to another server.
 func (rt *Route) forward(w destination, c command) error {
+	others := int(min(rt.sent.count.Load(), commandsCounted))
+	if admitted := c.order != 0; !admitted && !rt.queue.budget.Fits(others*commandBytesMin, c.memory()) {
+		return replica.ErrOverloaded
+	}
 	now := time.Now()
 	rt.sent.Lock() // Frames enter the connection in the order of their commands.
 	defer rt.sent.Unlock()
@@ -53,11 +62,14 @@ func (rt *Route) forward(w destination, c command) error {
 	f.frame = c.AppendTo(h.appendTo(f.frame[:0]))
 	c.Proposal = stream.Proposal{Encoded: f.frame[len(f.frame)-c.Len():]}
 	f.command, f.route, f.epoch = c, rt, h.epoch
+	f.charged = c.memory() + c.Len() // The send queue has a copy.
+	rt.queue.budget.Add(f.charged)
 	err := rt.router.send(pending{to: w.to, deadline: now.Add(ReplyTimeout), call: f}, h.flow(), h.kind(), f.frame, nil)
 	if err == nil {
 		rt.sent.last = c.order
 		return nil
 	}
+	f.uncharge()
 	rt.sent.count.Add(-1)
 	if errors.Is(err, peer.ErrFull) {
 		return replica.ErrOverloaded
@@ -65,7 +77,13 @@ func (rt *Route) forward(w destination, c command) error {
 	return errNoLeader
 }
 
+func (f *forwarded) uncharge() {
+	f.route.queue.budget.Add(-f.charged)
+	f.charged = 0
+}
+
 func (f *forwarded) answered(from uint64, body []byte) error {
+	f.uncharge()
 	rt, w := f.route, f.waiter
 	var result any
 	err := errorOf(body[0])
@@ -121,6 +139,7 @@ func (f *forwarded) redirect(from uint64, l leadership) {
 }
 
 func (f *forwarded) lost(uint64) {
+	f.uncharge()
 	f.route.sent.done(f.epoch, f.order, true)
 	if planted.SentTwice.On() {
 		f.route.queue.enqueue(f.command)

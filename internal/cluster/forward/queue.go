@@ -50,6 +50,11 @@ type command struct {
 	order    int64     // position among the group's commands on this server; 0 until queued or forwarded
 }
 
+// commandBytesMin estimates the memory of a small command with its waiter, which is much more than its size.
+const commandBytesMin = 448
+
+func (c *command) memory() int { return max(c.Len(), commandBytesMin) }
+
 // commandHeap is a min-heap of commands, keyed by their order field. A sorted slice is already a valid heap.
 type commandHeap []*command
 
@@ -107,11 +112,11 @@ func (q *proposalQueue) enqueue(c command) {
 
 // insert adds a command at its position in the order, if it fits. The caller holds the lock.
 func (q *proposalQueue) insert(c command) error {
-	if err := q.checkCapacity(len(q.commands), c.Len()); err != nil {
+	if err := q.checkCapacity(len(q.commands), c.memory()); err != nil {
 		return err
 	}
 	heap.Push(&q.commands, &c)
-	q.addBytes(c.Len())
+	q.addBytes(c.memory())
 	q.updateCount()
 	return nil
 }
@@ -141,12 +146,12 @@ func (q *proposalQueue) requeue(commands []command) {
 	var refused []refusal
 	q.Lock()
 	for _, c := range commands {
-		if err := q.checkCapacity(len(first)+len(q.commands), c.Len()); err != nil {
+		if err := q.checkCapacity(len(first)+len(q.commands), c.memory()); err != nil {
 			refused = append(refused, refusal{c.waiter, err})
 			continue
 		}
 		first = append(first, &c)
-		q.addBytes(c.Len())
+		q.addBytes(c.memory())
 	}
 	q.commands.sort()
 	q.commands = append(first, q.commands...)
@@ -187,7 +192,7 @@ func (q *proposalQueue) flush() {
 			refused = append(refused, refusal{c.waiter, err})
 		}
 		heap.Pop(&q.commands)
-		q.addBytes(-c.Len())
+		q.addBytes(-c.memory())
 	}
 	q.updateCount()
 	q.Unlock()
@@ -227,7 +232,7 @@ func (q *proposalQueue) refuse(which func(*command) bool) {
 		goes := which(c)
 		if goes {
 			refused = append(refused, refusal{c.waiter, replica.ErrUnavailable})
-			q.addBytes(-c.Len())
+			q.addBytes(-c.memory())
 		}
 		return goes
 	})

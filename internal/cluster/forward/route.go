@@ -83,8 +83,8 @@ func (r *Router) NewRoute(id uint64, g Group) *Route {
 	return rt
 }
 
-// SetBudget sets the memory budget that commands are charged to while they wait for a leader. It must be called before
-// the first proposal.
+// SetBudget sets the memory budget that commands are charged to while they wait for a leader or its answer. It must be
+// called before the first proposal.
 func (rt *Route) SetBudget(b *replica.Budget) { rt.queue.budget = b }
 
 // Propose offers a command to the local or remote leader, waiting for an election if needed. It copies the command. The
