@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
@@ -108,6 +109,7 @@ func (b *backupCommand) open(location string) (*backup.Store, error) {
 	if os.Getenv("GOGC") == "" { // The heap is mostly a pointer-free index, which is cheap to collect often.
 		debug.SetGCPercent(50)
 	}
+	deriveMemoryLimit(memlimit.FromCgroup, slog.New(slog.DiscardHandler))
 	return store, nil
 }
 

@@ -139,6 +139,7 @@ func (w *writer) copyStream(ctx context.Context, name string, p *positions) (_ *
 	}
 	if w.head.Follow {
 		t.model = newModel(&t.base.Config)
+		t.model.entries = make([]entry, 0, snap.State.Msgs) // Growing it would need room for a second copy.
 		t.model.policy.update(info)
 		if hasIncrements(&t.base.Config) {
 			t.tail, _ = w.startTail(ctx, t) // The next checkpoint tries again.
