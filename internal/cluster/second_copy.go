@@ -44,8 +44,13 @@ func (in *inbound) peek() (storage.SnapshotState, error) {
 
 // reserveMemory sets memory aside for a snapshot until it is released, and reports whether it fits beside everything else.
 func (in *inbound) reserveMemory(state storage.SnapshotState) (fits bool) {
-	p, heap := &in.s.space, quota.ReadHeap()
-	room := heap.Room(in.s.ledger.HeldMemory())
+	var held int64
+	for _, s := range in.s.registry.Streams() {
+		if s.inMemory() {
+			held += s.storedBytes()
+		}
+	}
+	p, room := &in.s.space, quota.ReadHeap().Room(held)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	in.memory = int64(state.Bytes + indexBytes*state.Msgs)

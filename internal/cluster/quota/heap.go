@@ -63,9 +63,6 @@ func (h Heap) Room(held int64) int64 {
 	return h.percent(heapPercentMax) - max(h.Live, held)
 }
 
-// HeldMemory measures the bytes that are stored in memory streams.
-func (l *Ledger) HeldMemory() int64 { return l.opts.Stores.Held().Memory }
-
 // StreamBytesMax returns the most that memory streams may store, or 0 if there is no limit.
 func (h Heap) StreamBytesMax() int64 { return h.percent(streamPercentMax) }
 
