@@ -203,8 +203,8 @@ func (q *quotas) run() {
 			}
 			q.countAll(round%limitsEvery == 0, round%countAllEvery == 0)
 			q.svc.delivery.WakeThrottled()
-			if quota.ReadHeap().Crowded() {
-				q.svc.delivery.ExpireOvertakenViews()
+			if heap := quota.ReadHeap(); heap.Crowded() {
+				q.svc.delivery.ExpireOvertakenViews(heap.Exceeded())
 			}
 			round++
 		case <-q.early:

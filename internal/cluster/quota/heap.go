@@ -19,7 +19,7 @@ const (
 // As the live heap passes these percentages of the limit, memory streams give up their garbage by ever stronger means.
 const (
 	tightPercent     = 70 // they are compacted early
-	crowdedPercent   = 90 // the frozen views of watchers expire
+	crowdedPercent   = 90 // the frozen views of stalled watchers expire
 	exhaustedPercent = 95 // writes that add garbage are refused
 )
 
@@ -48,11 +48,14 @@ func (h Heap) above(percent int64) bool { return h.Limit != 0 && h.Live > h.perc
 // Tight reports whether memory streams should be compacted early.
 func (h Heap) Tight() bool { return h.above(tightPercent) }
 
-// Crowded reports whether watchers must give up the overwritten values of memory streams.
+// Crowded reports whether stalled watchers must give up the overwritten values of memory streams.
 func (h Heap) Crowded() bool { return h.above(crowdedPercent) }
 
 // Exhausted reports whether memory streams must free their garbage before they take more writes.
 func (h Heap) Exhausted() bool { return h.above(exhaustedPercent) }
+
+// Exceeded reports whether the live heap alone is larger than the limit.
+func (h Heap) Exceeded() bool { return h.above(100) }
 
 // Room returns the bytes by which the live heap may grow. held is the size of the memory streams, which may have grown
 // since the last collection.
