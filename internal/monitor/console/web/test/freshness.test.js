@@ -26,13 +26,17 @@ scenario("an answer that takes longer than the refresh interval is shown", async
   await w.page.clock.install();
   await w.open("cluster");
   await w.see(/^Healthy\.$/);
-  /** @type {import("playwright-core").Route} */
-  const route = await new Promise((asked) => void w.page.route("**/varz", asked)); // It never answers a later request.
+  await new Promise((asked) => void w.page.route("**/varz", asked)); // This request gets no answer.
   await w.page.clock.runFor(5_500);
   await w.see("The data below is stale");
-  const response = await route.fetch();
-  await route.fulfill({ response, json: { ...(await response.json()), server_name: "late-answer" } });
+  await w.page.route("**/varz", async (route) => {
+    const response = await route.fetch();
+    await w.page.clock.runFor(2_500);
+    await route.fulfill({ response, json: { ...(await response.json()), server_name: "late-answer" } });
+  });
+  await w.page.clock.runFor(7_000); // The first request times out, and is repeated.
   await w.see("late-answer");
+  await w.page.unrouteAll({ behavior: "ignoreErrors" });
 });
 
 scenario("the timeline starts over when its bucket is recreated or lost", async (w) => {
