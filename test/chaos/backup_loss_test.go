@@ -43,7 +43,7 @@ func (d *backupDrill) runAccount(js jetstream.JetStream, rounds int, random *ran
 	state := accountState{config: map[string]string{}}
 	for round := range rounds {
 		key, victim, value := fmt.Sprint("k", round%8), fmt.Sprint("k", (round+1+random.IntN(6))%8), fmt.Sprint(round)
-		_, err := config.PutString(ctx, key, value)
+		revision, err := config.PutString(ctx, key, value)
 		d.ok(err)
 		_, err = files.PutString(ctx, "doc", value)
 		d.ok(err)
@@ -54,7 +54,7 @@ func (d *backupDrill) runAccount(js jetstream.JetStream, rounds int, random *ran
 		case 1:
 			d.ok(config.Purge(ctx, victim))
 		default:
-			d.ok(keys.Purge(ctx, jetstream.WithPurgeSubject("$KV.config."+victim)))
+			d.ok(keys.Purge(ctx, jetstream.WithPurgeSubject("$KV.config."+victim), jetstream.WithPurgeSequence(revision)))
 		}
 		order, err := js.Publish(ctx, "ORDERS", nil)
 		d.ok(err)

@@ -84,7 +84,8 @@ func (l *MemoryLoad) read(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if string(e.Value()) != strconv.FormatUint(e.Revision(), 10) {
+	// A bucket that has lost its contents continues at a higher revision, so its first count is not its revision.
+	if count := string(e.Value()); count != strconv.FormatUint(e.Revision(), 10) && (count != "1" || !l.lost.Load()) {
 		l.t.Errorf("%s has the count %s at revision %d", l.Stream, e.Value(), e.Revision())
 	}
 	return e.Revision(), nil

@@ -50,6 +50,15 @@ func (e exchange) String() string {
 	return fmt.Sprintf("%s %.100s", e.Subject, e.Body)
 }
 
+// omitLostRevisions removes the revisions of the memory bucket from the answer, because each start continues them at the time.
+func (e exchange) omitLostRevisions() {
+	if answer, ok := e.Answer.(map[string]any); ok && e.Subject == "$JS.API.STREAM.INFO.KV_memory" {
+		state, _ := answer["state"].(map[string]any)
+		delete(state, "first_seq")
+		delete(state, "last_seq")
+	}
+}
+
 // decode keeps numbers as text, because a float64 would round durations and revisions.
 func decode(data []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(data))
@@ -87,6 +96,7 @@ func (s *site) replay(name string) {
 	for line := range bytes.Lines(lines) {
 		var e exchange
 		must(s.T, decode(line, &e))
+		e.omitLostRevisions()
 		check := func() error { return compare("answer", s.ask(e), e.Answer) }
 		switch {
 		case !e.Until.IsZero() && time.Now().After(e.Until):

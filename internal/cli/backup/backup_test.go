@@ -211,7 +211,8 @@ func TestRestoreToEveryMoment(t *testing.T) {
 					r.ok(b.Purge(r.ctx, key))
 				case n == 2 && i/50 != 1:
 					step() // Likewise.
-					r.ok(must(r.js.Stream(r.ctx, "KV_B")).Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B."+key)))
+					s := must(r.js.Stream(r.ctx, "KV_B")) // Without a sequence, the purge of a recently deleted key is refused.
+					r.ok(s.Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B."+key), jetstream.WithPurgeSequence(s.CachedInfo().State.LastSeq+1)))
 				default:
 					must(b.PutString(r.ctx, key, fmt.Sprint(i)))
 				}
@@ -285,11 +286,11 @@ func TestGaps(t *testing.T) {
 			s := must(r.js.Stream(r.ctx, "KV_B"))
 			r.ok(s.Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B.b")))
 			for range 4200 {
-				must(r.js.PublishAsync("$KV.B.x", nil, jetstream.WithStallWait(time.Minute)))
-				r.ok(r.session.Conn.Publish("$JS.API.STREAM.PURGE.KV_B", []byte(`{"filter":"$KV.B.x"}`)))
+				must(r.js.PublishAsync("$KV.B.x.k", nil, jetstream.WithStallWait(time.Minute)))
+				r.ok(r.session.Conn.Publish("$JS.API.STREAM.PURGE.KV_B", []byte(`{"filter":"$KV.B.x.*"}`)))
 			}
 			<-r.js.PublishAsyncComplete()
-			r.ok(s.Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B.x")))
+			r.ok(s.Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B.x.k")))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

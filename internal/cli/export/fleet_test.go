@@ -108,7 +108,9 @@ func (f *fleet) put(key, value string, options ...jetstream.PublishOpt) {
 func (f *fleet) compact() { f.check(f.store.PurgeDeletes(f.ctx, jetstream.DeleteMarkersOlderThan(-1))) }
 
 func (f *fleet) purge(filter string) {
-	f.check(f.stream.Purge(f.ctx, jetstream.WithPurgeSubject("$KV.B."+filter)))
+	info, err := f.stream.Info(f.ctx) // Without a sequence, the purge of a recently deleted key is refused.
+	f.check(err)
+	f.check(f.stream.Purge(f.ctx, jetstream.WithPurgeSubject("$KV.B."+filter), jetstream.WithPurgeSequence(info.State.LastSeq+1)))
 }
 
 func (f *fleet) awaitGone(key string, meanwhile func()) {
