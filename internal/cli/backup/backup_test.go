@@ -210,7 +210,7 @@ func TestRestoreToEveryMoment(t *testing.T) {
 				case n == 1 && i/50 != 1: // A new consumer would not receive the purged values.
 					r.ok(b.Purge(r.ctx, key))
 				case n == 2 && i/50 != 1:
-					step() // Likewise.
+					step()                                // Likewise.
 					s := must(r.js.Stream(r.ctx, "KV_B")) // Without a sequence, the purge of a recently deleted key is refused.
 					r.ok(s.Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B."+key), jetstream.WithPurgeSequence(s.CachedInfo().State.LastSeq+1)))
 				default:

@@ -72,7 +72,8 @@ func continues(from, to api.StreamConfig) bool {
 		c.AllowAtomicPublish, c.AllowBatchPublish, c.AllowDirect = false, false, false
 		kept := map[string]string{}
 		for key, value := range c.Metadata {
-			if strings.HasPrefix(key, "cleat.") && !strings.HasPrefix(key, api.MetadataRetain) && key != api.MetadataCompactAfter {
+			if strings.HasPrefix(key, "cleat.") && !strings.HasPrefix(key, api.MetadataRetain) && key != api.MetadataCompactAfter &&
+				key != api.MetadataReplicasAsked {
 				kept[key] = value
 			}
 		}
