@@ -71,7 +71,8 @@ func (s *snapshots) receiveWithoutRoom(in *inbound, at storage.Applied) error {
 	if err != nil {
 		return err
 	}
-	if done := s.awaitClaim(in.g, in.r, m); done != nil {
+	done := s.awaitClaim(in.g, in.r, m)
+	if done != nil {
 		err = errors.New("the snapshot was not stored, because the log has its last entry")
 		done(err)
 	}

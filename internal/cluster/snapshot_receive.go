@@ -86,7 +86,8 @@ func (s *snapshots) receive(a *transfer.Arrival) error {
 		if err != nil {
 			return err
 		}
-		if fits := in.reserveMemory(state); !fits && g.storedBytes() > 0 {
+		fits := in.reserveMemory(state)
+		if !fits && g.storedBytes() > 0 {
 			return s.receiveWithoutRoom(in, state.Applied)
 		}
 	}

@@ -95,7 +95,8 @@ func (b *bucket) tryPuts(keys []int) (refused int) {
 // put writes the keys in order.
 func (b *bucket) put(keys []int) {
 	b.Helper()
-	if refused := b.tryPuts(keys); refused > 0 {
+	refused := b.tryPuts(keys)
+	if refused > 0 {
 		b.Fatalf("%d of %d puts were refused for lack of memory", refused, len(keys))
 	}
 }

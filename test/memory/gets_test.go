@@ -43,7 +43,7 @@ func TestWaitingRequests(t *testing.T) {
 				effort.Long(t)
 			}
 			t.Parallel()
-			s := startWith(t, 3, 128, "kv { keep_request_clients: true }")
+			s := startWith(t, 3, effort.Pick(64, 128), "kv { keep_request_clients: true }")
 			for i := range tt.buckets {
 				s.create(fmt.Sprint("b", i), jetstream.FileStorage, 10).put(first(1))
 			}

@@ -3,6 +3,7 @@
 package memory
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -56,7 +57,8 @@ func TestRewrittenBuckets(t *testing.T) {
 			s := start(t, tt.servers, effort.Pick(192, 512))
 			buckets, keys := s.fillMemory(tt.buckets, tt.percent, tt.valueBytes)
 			for _, b := range buckets {
-				if refused := b.tryPuts(hotKeys(keys, 2*keys)); refused > keys/2 {
+				refused := b.tryPuts(hotKeys(keys, 2*keys))
+				if refused > keys/2 {
 					t.Errorf("%d of %d rewrites were refused", refused, 2*keys)
 				}
 				b.verify()
@@ -153,7 +155,7 @@ func TestCatchUpSurvivesTheLeader(t *testing.T) {
 			return err
 		}
 		e, err := kv.Get(t.Context(), key(keys-1))
-		if err == jetstream.ErrKeyNotFound || err == nil && e.Revision() != b.revisions[keys-1] {
+		if errors.Is(err, jetstream.ErrKeyNotFound) || err == nil && e.Revision() != b.revisions[keys-1] {
 			t.Fatalf("the get is wrong: %v, %v", e, err)
 		}
 		return err
