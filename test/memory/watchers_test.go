@@ -37,7 +37,7 @@ func TestSlowFleet(t *testing.T) {
 		w := must(must(must(jetstream.New(nc)).KeyValue(ctx, b.name)).WatchAll(ctx))
 		<-w.Updates()
 		reading.Go(func() {
-			for revision := uint64(1); revision <= 20; revision++ {
+			for revision := uint64(1); revision <= effort.Pick[uint64](20, 5); revision++ {
 				if e := <-w.Updates(); e == nil || e.Revision() != revision {
 					t.Errorf("a host has not received revision %d", revision)
 					return
