@@ -4,7 +4,9 @@ import { isConnected, type Socket, socketOf } from "@cleatkv/lock/internal";
 import type { NatsConnection } from "@nats-io/transport-node";
 
 export const pingInterval = 750;
-const silenceMax = 2600;
+const silenceMax = 2500;
+/** On a busy host, a sample of the send queue can take seconds. The verdict waits this long for it. */
+const sampleWaitMax = 5000;
 
 // Fewer bytes can be pongs, or writes in flight to a hung server, whose kernel still acknowledges them.
 const readMin = 512;
@@ -18,6 +20,7 @@ export class Watchdog {
   #messages = 0;
   #queued = 0;
   #sampling = false;
+  #sampledAt = 0; // when the last conclusive sample began
   #sending = false;
 
   constructor(readonly nc: NatsConnection) {}
@@ -38,13 +41,15 @@ export class Watchdog {
   }
 
   hung(now: number): boolean {
-    return now - this.#alive > silenceMax;
+    return Math.max(this.#sampledAt, now - sampleWaitMax) - this.#alive > silenceMax;
   }
 
   async #sample(socket: Socket): Promise<void> {
     this.#sampling = true;
+    const began = performance.now();
     const queued = await unacknowledged(socket);
     this.#sending = queueMin < queued && queued < this.#queued;
+    if (queued <= queueMin || this.#queued > 0) this.#sampledAt = began; // A single sample cannot show progress.
     this.#queued = queued;
     this.#sampling = false;
   }
