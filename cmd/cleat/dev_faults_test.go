@@ -114,7 +114,8 @@ func TestDevNamesSingleReplicas(t *testing.T) {
 		return string(out)
 	}
 	wait.True(t, "kv add", func() bool { return command("kv add three --replicas 3").Run() == nil })
-	for line, want := range map[string]bool{"kv add one": true, "kv add one --replicas 1": false} {
+	const add = "kv add one --max-bucket-size 1MB" // A bucket with a size limit has one replica by default.
+	for line, want := range map[string]bool{add: true, add + " --replicas 1": false} {
 		cmd := command(line + " --timeout 30s")
 		terminal, err := pty.Start(cmd)
 		if err != nil {
@@ -126,7 +127,7 @@ func TestDevNamesSingleReplicas(t *testing.T) {
 			t.Errorf("%s: %v\n%s", line, err, screen)
 		}
 	}
-	out := run("kv add one --timeout 30s")
+	out := run(add + " --timeout 30s")
 	leader := regexp.MustCompile(`Leader: (n\d)`).FindStringSubmatch(out)
 	if leader == nil || strings.Contains(out, "--replicas") {
 		t.Fatalf("without a terminal:\n%s", out)
