@@ -111,20 +111,50 @@ func TestResultsFileReplacesWholeSteps(t *testing.T) {
 	}
 }
 
-// copyManual copies the page with the figures to a temporary repository.
+// copyManual copies the pages with the figures to a temporary repository. read joins them, the secondary page first.
 func copyManual(t *testing.T) (root string, read func() *page) {
 	root = t.TempDir()
-	const name = "docs/benchmarks.md"
-	text, err := os.ReadFile(filepath.Join("..", name))
-	if err := errors.Join(err, os.MkdirAll(filepath.Join(root, "docs"), 0o755), os.WriteFile(filepath.Join(root, name), text, 0o644)); err != nil {
-		t.Fatal(err)
-	}
-	return root, func() *page {
-		p, err := readPage(filepath.Join(root, name))
-		if err != nil {
+	names := []string{secondaryPage, manualPage}
+	for _, name := range names {
+		text, err := os.ReadFile(filepath.Join("..", name))
+		to := filepath.Join(root, name)
+		if err := errors.Join(err, os.MkdirAll(filepath.Dir(to), 0o755), os.WriteFile(to, text, 0o644)); err != nil {
 			t.Fatal(err)
 		}
-		return p
+	}
+	return root, func() *page {
+		both := new(page)
+		for _, name := range names {
+			p, err := readPage(filepath.Join(root, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			both.text += p.text
+		}
+		return both
+	}
+}
+
+func TestManualHasEveryLoss(t *testing.T) {
+	_, read := copyManual(t)
+	p := read()
+	if got, want := p.section("losses"), losses(p); got != want {
+		t.Errorf("the manual's losses are\n%s\nbut the tables say\n%s", got, want)
+	}
+	for _, table := range secondaryTables() {
+		p.replace(table.name, "")
+	}
+	p.replace("thousand", `| 5 rounds | cleat 1.0 | nats-server | etcd |
+|---|--:|--:|--:|
+| Puts per second to 1,000 buckets | 900 | **1,100**, 4 of 5 rounds | failed |
+| CPU per put to 1,000 buckets, µs | **900** | 1,100 | failed |
+| Memory with 1,000 buckets, MiB | 1,000 | 1,100 | 999 |
+`)
+	const want = `| Puts per second to 1,000 buckets | 900 | **1,100**, 4 of 5 rounds | not measured | failed |
+| Memory with 1,000 buckets, MiB | 1,000 | 1,100 | not measured | 999 |
+`
+	if got := losses(p); !strings.HasSuffix(got, "--:|\n"+want) {
+		t.Errorf("the losses are\n%s", got)
 	}
 }
 

@@ -1,6 +1,7 @@
-// Command bench measures cleat beside nats-server and etcd, and writes the results into docs/benchmarks.md and the README's chart.
+// Command bench measures cleat beside nats-server and etcd, and writes the results into docs/benchmarks.md, RESULTS.md and
+// the README's chart.
 //
-//	make bench                                          # everything that the manual shows
+//	make bench                                          # everything that those show
 //	make bench ARGS='-baseline bin/cleat-old -only put' # compare two builds; the manual is left alone
 //	make bench ARGS='-only thousand -publish'           # rewrite only the tables that this workload fills
 //

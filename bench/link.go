@@ -3,7 +3,9 @@
 package main
 
 import (
+	"io"
 	"net"
+	"sync"
 	"time"
 )
 
@@ -56,4 +58,60 @@ func delayCopy(dst, src net.Conn, delay time.Duration) {
 		}
 	}
 	dst.Close()
+}
+
+// acrossZones adds to a step the median round trip through a proxy like those between the servers. Timers and busy CPUs make
+// it longer than the workload's rtt.
+func acrossZones(s step) step {
+	return step{s.name, func(t *trial) (metrics, error) {
+		conn, stop, err := delayedEcho(t.cluster.workload.rtt)
+		if err != nil {
+			return nil, err
+		}
+		defer stop()
+		var trips histogram
+		var prober sync.WaitGroup
+		prober.Go(func() {
+			for b := []byte{0}; ; time.Sleep(5 * time.Millisecond) {
+				start := nanos()
+				_, _ = conn.Write(b) // The read fails too.
+				if _, err := conn.Read(b); err != nil {
+					return
+				}
+				trips.add(nanos() - start)
+			}
+		})
+		m, err := s.measure(t)
+		conn.Close()
+		prober.Wait()
+		if err == nil && trips.n > 0 {
+			m[roundTrip] = milliseconds(time.Duration(trips.quantile(0.5)))
+		}
+		return m, err
+	}}
+}
+
+// delayedEcho returns a connection through a delayProxy to a server that echoes its input.
+func delayedEcho(rtt time.Duration) (_ net.Conn, stop func(), err error) {
+	echo, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, nil, err
+	}
+	go func() {
+		if c, err := echo.Accept(); err == nil {
+			_, _ = io.Copy(c, struct{ io.Reader }{c}) // The wrapper prevents a splice.
+			c.Close()
+		}
+	}()
+	proxy, err := delayProxy("127.0.0.1:0", echo.Addr().String(), rtt/2)
+	if err != nil {
+		echo.Close()
+		return nil, nil, err
+	}
+	stop = func() { proxy.Close(); echo.Close() }
+	conn, err := net.Dial("tcp", proxy.Addr().String())
+	if err != nil {
+		stop()
+	}
+	return conn, stop, err
 }

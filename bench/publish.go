@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 )
 
@@ -21,39 +22,65 @@ type setup struct {
 	rest  string // the peers and the machine
 }
 
-// publish rewrites the tables of the manual that were measured completely, and the README's chart. The others keep their
-// figures, and their titles still name the version and the rounds that those came from.
+// The manual has the first tables, and the rows that cleat loses in the others.
+const (
+	manualPage    = "docs/benchmarks.md"
+	secondaryPage = "bench/RESULTS.md"
+
+	firstSecondary = "wide"
+)
+
+func manualTables() []table {
+	return tables[:slices.IndexFunc(tables, func(t table) bool { return t.name == firstSecondary })]
+}
+
+func secondaryTables() []table { return tables[len(manualTables()):] }
+
+// publish rewrites the tables that were measured completely, and the README's chart. The others keep their figures, and
+// their titles still name the version and the rounds that those came from.
 func (r *results) publish(root string, with setup) error {
-	manual, err := readPage(filepath.Join(root, "docs", "benchmarks.md"))
-	if err != nil {
-		return err
-	}
-	var kept strings.Builder
-	rewritten := 0
-	for _, t := range tables {
-		if !r.complete(t) {
-			log.Printf("table %s is left alone, because it lacks rows with %d rounds", t.name, roundsMin)
-			kept.WriteString(manual.section(t.name))
-			continue
-		}
-		manual.replace(t.name, r.markdown(t, r.published(), with.cleat, r.plainCell))
-		rewritten++
-	}
-	if rewritten == 0 {
+	if !slices.ContainsFunc(tables, r.complete) {
 		return errors.New("no table can be published")
 	}
-	method, err := with.method(manual.section("method"), kept.String())
+	manual, err := r.rewrite(filepath.Join(root, manualPage), manualTables(), with)
 	if err != nil {
 		return err
 	}
-	manual.replace("method", method)
-	if manual.err != nil {
-		return manual.err
+	secondary, err := r.rewrite(filepath.Join(root, secondaryPage), secondaryTables(), with)
+	if err != nil {
+		return err
+	}
+	manual.replace("losses", losses(secondary))
+	if err := errors.Join(manual.err, secondary.err); err != nil {
+		return err
 	}
 	if r.complete(headline) {
 		err = r.writeCharts(filepath.Join(root, "docs", "benchmarks"), headline)
 	}
-	return errors.Join(err, manual.write())
+	return errors.Join(err, manual.write(), secondary.write())
+}
+
+// rewrite returns a page with new figures in those of its tables that are complete.
+func (r *results) rewrite(path string, tables []table, with setup) (*page, error) {
+	p, err := readPage(path)
+	if err != nil {
+		return nil, err
+	}
+	var kept strings.Builder
+	for _, t := range tables {
+		if r.complete(t) {
+			p.replace(t.name, r.markdown(t, r.published(), with.cleat, r.plainCell))
+			continue
+		}
+		log.Printf("table %s is left alone, because it lacks rows with %d rounds", t.name, roundsMin)
+		kept.WriteString(p.section(t.name))
+	}
+	if !slices.ContainsFunc(tables, r.complete) {
+		return p, nil
+	}
+	method, err := with.method(p.section("method"), kept.String())
+	p.replace("method", method)
+	return p, err
 }
 
 // method returns one line for this setup, followed by the old lines of the versions that the kept tables show.
