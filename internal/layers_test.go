@@ -27,7 +27,7 @@ const policy = `
 	kv < auth/grant < auth, config;
 	header < api, broker/msgtrace;
 	broker/msgtrace < broker;
-	sys/panics < broker, cluster/forward;
+	sys/panics < broker, cluster/forward, cluster/peers;
 	sys/loop < broker, cluster/consistency, cluster/peer, cluster/quota, cluster/transfer, natskv/dial;
 	fields < storage, wal, cluster/peer;
 	sys/durable < storage, wal, cluster/peer, cluster/transfer, sys/disk;

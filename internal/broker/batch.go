@@ -23,6 +23,7 @@ type Batch struct {
 	frames  []*frame
 	depth   int
 	backlog int
+	bytes   int // added to clients since the last Flush
 
 	routed []func(sole bool) // see AfterRouting
 
@@ -58,12 +59,22 @@ func (o *Batch) Flush() {
 		o.escaper.release()
 		o.escaper = nil
 	}
-	o.backlog = 0
+	o.backlog, o.bytes = 0, 0
 	for i, c := range o.clients {
 		o.clients[i] = nil
 		o.backlog = max(o.backlog, c.flush(o))
 	}
 	o.clients = o.clients[:0]
+}
+
+// batchBytesMax is the output at which FlushIfLarge flushes.
+const batchBytesMax = 1 << 20
+
+// FlushIfLarge bounds the memory of a batch whose messages may each go to thousands of clients.
+func (o *Batch) FlushIfLarge() {
+	if o.bytes > batchBytesMax {
+		o.Flush()
+	}
 }
 
 // Deferred is work that an internal subscription collects from consecutive messages, because it is cheaper done together.

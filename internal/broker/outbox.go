@@ -132,9 +132,12 @@ func (c *Client) added(n int, b *Batch) {
 func (c *Client) grown(n int, b *Batch) {
 	o := &c.out
 	o.bytes += n
-	if b != nil && o.batch != b {
-		o.batch = b
-		b.clients = append(b.clients, c)
+	if b != nil {
+		b.bytes += n
+		if o.batch != b {
+			o.batch = b
+			b.clients = append(b.clients, c)
+		}
 	}
 	if o.bytes-min(o.pace.held, o.limit) > o.limit { // The lanes have a limit of their own; see Client.full.
 		c.drop()

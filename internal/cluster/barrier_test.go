@@ -119,6 +119,7 @@ type otherBuild struct {
 
 func (b *otherBuild) Hello() json.RawMessage              { return host.EncodeJSON(b.greeting) }
 func (b *otherBuild) Refused(by peer.Hello)               { b.refusal.Store(by.Refused) }
+func (b *otherBuild) NewReceiver() peer.Receiver          { return b }
 func (*otherBuild) Frame(uint64, peer.Kind, []byte) error { return nil }
 func (*otherBuild) TurnEnd()                              {}
 func (b *otherBuild) Up(uint64)                           { b.connected.Store(true) }

@@ -19,6 +19,9 @@ func (h peerHandler) Hello() json.RawMessage      { return h.c.Hello() }
 func (h peerHandler) Greet(from peer.Hello) error { return h.c.joiner.Greet(from) }
 func (h peerHandler) Refused(by peer.Hello)       { h.c.joiner.Refused(by) }
 
+// NewReceiver implements peer.Handler.
+func (h peerHandler) NewReceiver() peer.Receiver { return h.c.Batching(h) }
+
 // Frame dispatches an incoming frame.
 func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	switch c := h.c; kind {

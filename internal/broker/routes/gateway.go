@@ -61,7 +61,7 @@ func newGateway(b *broker.Broker, c *cluster.Cluster) *gateway {
 	c.Tell(isGateway, true)
 	c.Tell(takesOwners, true)
 	c.Handle(peer.KindServices, func(from uint64, _ []byte) error { g.peerChanged(from, true); return nil })
-	c.Handle(peer.KindRelayed, g.deliver)
+	c.HandleBatched(func() peer.Receiver { return &relayed{g: g} }, peer.KindRelayed)
 	c.WatchPeers(func(server uint64, _ string, up bool) { g.peerChanged(server, up) })
 	b.WatchAccounts(func(a *broker.Account) {
 		a.WatchServices(func(subject string, on bool) {
@@ -137,9 +137,22 @@ func (g *gateway) send(server uint64, build func([]byte) []byte) bool {
 	})
 }
 
+// relayed receives the messages of one relay's connection.
+type relayed struct {
+	g   *gateway
+	out broker.Batch
+}
+
+func (r *relayed) Frame(_ uint64, _ peer.Kind, payload []byte) error {
+	defer r.out.FlushIfLarge()
+	return r.g.deliver(&r.out, payload)
+}
+
+func (r *relayed) TurnEnd() { r.out.Flush() }
+
 // deliver handles a message from a server without JetStream, and passes it to the matching streams or API handlers. See
 // relay.forward for the frame layout.
-func (g *gateway) deliver(_ uint64, payload []byte) error {
+func (g *gateway) deliver(out *broker.Batch, payload []byte) error {
 	d := fields.Reader{B: payload}
 	sender, account, subscribed := d.Bytes(), string(d.Bytes()), string(d.Bytes())
 	m := broker.Msg{Subject: string(d.Bytes()), Bears: string(d.Bytes()), Reply: string(d.Bytes())}
@@ -154,16 +167,14 @@ func (g *gateway) deliver(_ uint64, payload []byte) error {
 	if m.Client, err = g.standIn(sender); err != nil {
 		return err
 	}
-	var out broker.Batch
-	defer out.Flush()
 	a := g.broker.Account(account)
-	taken := a.DeliverToServices(&out, &m, func(subject string) bool {
+	taken := a.DeliverToServices(out, &m, func(subject string) bool {
 		return subject == subscribed || subscribed == apiSubjects && strings.HasPrefix(subject, apiPrefix)
 	})
 	// Send the "no responders" status from here. The requester's own server never sends it, because there the
 	// subscription that relayed the request counts as a responder.
 	if taken == 0 && m.Reply != "" && m.Client != nil && m.Client.Traits().NoResponders && !a.Interest(m.Subject, "") {
-		a.Publish(&out, m.Reply, "", wire.NoResponders(m.Subject), nil)
+		a.Publish(out, m.Reply, "", wire.NoResponders(m.Subject), nil)
 	}
 	return nil
 }

@@ -81,11 +81,9 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	r.leaves = addresses{kind: peer.KindLeafURLs, known: make(map[uint64][]string)}
 	c.Handle(peer.KindAskInterest, func(from uint64, _ []byte) error { r.sendInterest(from); return nil })
 	c.Handle(peer.KindInterest, r.learn)
-	c.Handle(peer.KindMessage, r.deliver)
+	c.HandleBatched(func() peer.Receiver { return &inbound{r: r} }, peer.KindMessage, peer.KindLeafMessage, peer.KindTraced)
 	c.Handle(peer.KindClientURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.clients, from, b) })
-	c.Handle(peer.KindLeafMessage, r.deliverFromLeaf)
 	c.Handle(peer.KindLeafURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.leaves, from, b) })
-	c.Handle(peer.KindTraced, r.deliverTraced)
 	c.Tell(traces, true)
 	c.Tell(contentCapability, true)
 	c.Tell(broker.KnowsAddresses, true)
@@ -421,64 +419,6 @@ func (f *far) Peer() (msgtrace.Peer, bool) {
 
 func (r *Routes) peer(server uint64) msgtrace.Peer {
 	return msgtrace.Peer{Kind: msgtrace.Router, ID: server, Name: r.cluster.PeerName(server)}
-}
-
-// deliver passes a message from a peer to this server's subscribers.
-func (r *Routes) deliver(_ uint64, payload []byte) error { return r.deliverFrom("", nil, payload) }
-
-// deliverFromLeaf is deliver for a message that the peer received on a leaf connection. The frame starts with the name
-// of the remote cluster.
-func (r *Routes) deliverFromLeaf(_ uint64, payload []byte) error {
-	var cluster [1]string
-	payload, ok := takeStrings(payload, cluster[:])
-	if !ok {
-		return errMalformed
-	}
-	return r.deliverFrom(cluster[0], nil, payload)
-}
-
-// deliverTraced delivers a traced message that a peer has forwarded. The frame starts with the name of the remote
-// cluster, which is empty unless the message came from a leaf connection.
-func (r *Routes) deliverTraced(from uint64, payload []byte) error {
-	var cluster [1]string
-	payload, ok := takeStrings(payload, cluster[:])
-	if !ok {
-		return errMalformed
-	}
-	peer := r.peer(from)
-	return r.deliverFrom(cluster[0], &peer, payload)
-}
-
-func (r *Routes) deliverFrom(cluster string, tracer *msgtrace.Peer, payload []byte) error {
-	d := fields.Reader{B: payload}
-	flags, queues := d.Byte(), d.Uvarint()
-	plain, from := flags&1 != 0, broker.Source{Cluster: cluster, Content: broker.ContentUnknown, Class: classOf(flags)}
-	if reported := (flags >> 1) & 7; reported > 0 {
-		from.Content = min(broker.Content(reported-1), broker.ContentUnknown)
-	}
-	if queues > uint64(len(payload)) {
-		return errMalformed
-	}
-	s := make([]string, 4+queues)
-	for i := range s {
-		s[i] = string(d.Bytes())
-	}
-	header := d.Bytes()
-	if d.Bad {
-		return errMalformed
-	}
-	data := d.B
-	if len(header) == 0 {
-		header = nil
-	}
-	var out broker.Batch
-	if a := r.broker.Account(s[0]); tracer != nil {
-		a.DeliverTraced(&out, *tracer, from, s[1], s[2], s[3], header, data, plain, s[4:])
-	} else {
-		a.DeliverFrom(&out, from, s[1], s[2], s[3], header, data, plain, s[4:])
-	}
-	out.Flush()
-	return nil
 }
 
 func appendStrings(b []byte, all ...string) []byte {

@@ -64,6 +64,21 @@ func readFrame(r *bufio.Reader, most uint32) (Kind, []byte, error) {
 	return kind, payload, nil
 }
 
+// lendFrame consumes the next frame without copying it, if that is in r's buffer, intact and of the given kind. The
+// payload is valid until the next read.
+func lendFrame(r *bufio.Reader, kind Kind) (payload []byte, ok bool) {
+	b, _ := r.Peek(r.Buffered())
+	if len(b) <= frameHeader || Kind(b[frameHeader]) != kind {
+		return nil, false
+	}
+	n, body := binary.LittleEndian.Uint32(b), b[frameHeader:]
+	if n == 0 || uint64(n) > uint64(len(body)) || durable.Sum(body[:n]) != binary.LittleEndian.Uint32(b[4:]) {
+		return nil, false
+	}
+	_, _ = r.Discard(frameHeader + int(n))
+	return body[1:n:n], true
+}
+
 // readAtMost reads n bytes. The length is not covered by a checksum yet, so memory for a large frame is allocated only
 // after its start has arrived.
 func readAtMost(r io.Reader, n int) ([]byte, error) {

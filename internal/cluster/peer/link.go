@@ -446,6 +446,15 @@ func (r *reader) respond(conn net.Conn, origin time.Time) *responder {
 
 func (r *reader) frame() (Kind, []byte, error) { return readFrame(r.r, frameBytesMax) }
 
+// next is frame, except that it lends the payload of a buffered KindMessage until the next read.
+func (r *reader) next() (kind Kind, payload []byte, lent bool, err error) {
+	if payload, ok := lendFrame(r.r, KindMessage); ok {
+		return KindMessage, payload, true, nil
+	}
+	kind, payload, err = r.frame()
+	return kind, payload, false, err
+}
+
 // ready reports whether the next frame is here already, so that reading it does not wait.
 func (r *reader) ready() bool {
 	n := r.r.Buffered()

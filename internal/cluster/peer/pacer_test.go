@@ -30,6 +30,8 @@ type meter struct {
 	downs  int
 }
 
+func (m *meter) NewReceiver() Receiver { return m }
+
 func (m *meter) Frame(_ uint64, kind Kind, payload []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

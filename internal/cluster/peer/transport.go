@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 	"github.com/cleatkv/cleat/internal/sys/dialname"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/preauth"
@@ -108,15 +109,22 @@ type Handler interface {
 	Greet(from Hello) error
 	// Refused is called for a server that refused this one, and says who it is.
 	Refused(by Hello)
-	// Frame handles one frame; the payload is its to keep. An error ends the connection.
-	Frame(from uint64, kind Kind, payload []byte) error
-	// TurnEnd comes once all frames that have come in were handled: what was gathered over
-	// several of them can be sent.
-	TurnEnd()
+	// NewReceiver returns the receiver for one inbound connection.
+	NewReceiver() Receiver
 	// Up and Down tell that a server became reachable, and that it is certainly or probably
 	// not any more: refused says that its host answered that nobody listens there.
 	Up(server uint64)
 	Down(server uint64, refused bool)
+}
+
+// Receiver handles the frames of one inbound connection, on the goroutine that reads it.
+type Receiver interface {
+	// Frame handles one frame. An error ends the connection. The receiver owns the payload, except that of a KindMessage,
+	// which is valid only during the call.
+	Frame(from uint64, kind Kind, payload []byte) error
+	// TurnEnd is called before the reader waits for more input, and when the connection ends. Output that was collected
+	// over several frames must be sent now.
+	TurnEnd()
 }
 
 // Options say who this server is to its peers.
@@ -367,10 +375,11 @@ func (t *Transport) serve(raw net.Conn, ticket *preauth.Ticket) {
 	pongs := c.respond(conn, t.started)
 	var parts assembler
 	in := t.inboundFrom(from.Server)
-	defer t.handler.TurnEnd()
+	receiver := t.handler.NewReceiver()
+	defer receiver.TurnEnd()
 	outcomes := 0 // in this turn
 	for t.ctx.Err() == nil {
-		kind, payload, err := c.frame()
+		kind, payload, lent, err := c.next()
 		if kind == kindPart {
 			kind, payload, err = parts.add(payload)
 		}
@@ -392,15 +401,18 @@ func (t *Transport) serve(raw net.Conn, ticket *preauth.Ticket) {
 			}
 			in.frames.Add(1)
 			in.bytes.Add(int64(len(payload)))
-			if err := t.handler.Frame(from.Server, kind, payload); err != nil {
+			if err := receiver.Frame(from.Server, kind, payload); err != nil {
 				t.opts.Logger.Error("Peer connection failed", "server", from.Name, "error", err)
 				return
+			}
+			if kind == KindMessage && !lent {
+				bufpool.Put(payload)
 			}
 		}
 		if !c.ready() {
 			t.noteOutcomes(from.Server, outcomes)
 			outcomes = 0
-			t.handler.TurnEnd()
+			receiver.TurnEnd()
 		}
 	}
 }

@@ -34,6 +34,7 @@ func newRecorder() *recorder {
 
 func (r *recorder) Hello() json.RawMessage { return json.RawMessage(`{"blank":true}`) }
 func (r *recorder) Greet(Hello) error      { return r.refuse }
+func (r *recorder) NewReceiver() Receiver  { return r }
 func (r *recorder) Refused(by Hello) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

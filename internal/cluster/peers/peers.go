@@ -30,6 +30,7 @@ type Peers struct {
 	since    map[uint64]time.Time // when up last became true
 	alive    map[uint64]time.Time // when it last told that it lives
 	handlers map[peer.Kind]func(from uint64, payload []byte) error
+	batched  []batched
 	others   map[string]json.RawMessage
 	watchers []func(server uint64, name string, up bool)
 }

@@ -39,6 +39,7 @@ type Cluster interface {
 
 	Tell(capability string, value any)
 	Handle(kind peer.Kind, f func(from uint64, payload []byte) error)
+	HandleBatched(open func() peer.Receiver, kinds ...peer.Kind)
 	AskPeer(server uint64, lane peer.Lane, flow peer.Flow, kind peer.Kind, build func([]byte) []byte) error
 	SendBytes(server uint64, lane peer.Lane, kind peer.Kind, b []byte)
 }
@@ -56,7 +57,7 @@ type Forwarder struct {
 // stream that this server does not serve.
 func NewForwarder(c Cluster, r *forward.Requests, b *broker.Broker, handler func(*cluster.Stream) *Handler) *Forwarder {
 	f := &Forwarder{c, r, b, handler}
-	c.Handle(peer.KindTry, f.receiveTry)
+	c.HandleBatched(func() peer.Receiver { return &tries{f: f} }, peer.KindTry)
 	c.Handle(peer.KindReturned, f.receiveReturned)
 	c.Tell(returnsDirect, true) // Earlier releases send KindTry only to servers that announce it.
 	return f
@@ -102,9 +103,22 @@ func (f *Forwarder) open(payload []byte) (d frame, ok bool) {
 	return d, true
 }
 
+// tries receives the direct gets of one peer connection.
+type tries struct {
+	f   *Forwarder
+	out broker.Batch
+}
+
+func (t *tries) Frame(from uint64, _ peer.Kind, payload []byte) error {
+	defer t.out.FlushIfLarge()
+	return t.f.receiveTry(&t.out, from, payload)
+}
+
+func (t *tries) TurnEnd() { t.out.Flush() }
+
 // receiveTry serves a direct get that another server forwarded. If this server cannot answer, it returns the request to
 // the forwarding server, which tries another replica.
-func (f *Forwarder) receiveTry(from uint64, payload []byte) error {
+func (f *Forwarder) receiveTry(out *broker.Batch, from uint64, payload []byte) error {
 	d, ok := f.open(payload)
 	if !ok {
 		return forward.ErrMalformed
@@ -113,10 +127,8 @@ func (f *Forwarder) receiveTry(from uint64, payload []byte) error {
 		// Return the request to the forwarding server. If that fails, the client times out, as for any lost reply.
 		f.cluster.SendBytes(from, peer.LaneRequests, peer.KindReturned, payload)
 	}
-	var out broker.Batch
-	d.m.Out = &out
+	d.m.Out = out
 	f.serve(f.cluster.Stream(d.account, d.stream), &d.m, bounce)
-	out.Flush()
 	return nil
 }
 
