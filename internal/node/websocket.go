@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/server"
 	"github.com/cleatkv/cleat/internal/sys/preauth"
+	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
 
 // startWebSocket opens the listener for browsers, if there shall be one. Behind the upgrade its
@@ -70,7 +71,7 @@ func upgrade(ctx context.Context, w *config.WebSocket, log *slog.Logger, serve f
 		InsecureSkipVerify: true, // allowedOrigin has looked, by nats-server's rules.
 	}
 	if w.Compression {
-		options.CompressionMode = websocket.CompressionNoContextTakeover
+		options.CompressionMode, options.CompressionThreshold = websocket.CompressionNoContextTakeover, compressFrom
 	}
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		for k, v := range w.Headers {
@@ -81,13 +82,30 @@ func upgrade(ctx context.Context, w *config.WebSocket, log *slog.Logger, serve f
 			log.Debug("WebSocket handshake failed", "client", r.RemoteAddr, "error", err)
 			return
 		}
-		var nc net.Conn = upgraded{websocket.NetConn(ctx, c, websocket.MessageBinary), preauth.RequestTicket(r), preauth.Aborter(r)}
+		u := upgraded{Conn: websocket.NetConn(ctx, c, websocket.MessageBinary), ticket: preauth.RequestTicket(r), abort: preauth.Aborter(r)}
+		if socket := rawio.NewBacklog(u.ticket.Socket()); socket != nil {
+			preauth.ReplaceSocket(r, socket)
+			u.frames = &server.Framed{Socket: socket, Write: func(p []byte) error {
+				err := c.Write(context.Background(), websocket.MessageBinary, p) // It does not block.
+				if err != nil {
+					u.abort() // The caller closes next, and must not wait for a handshake.
+				}
+				return err
+			}}
+			if rw.Header().Get("Sec-WebSocket-Extensions") != "" {
+				u.frames.CostlyFrom = compressFrom
+			}
+		}
+		var nc net.Conn = u
 		if r.TLS != nil {
 			nc = encrypted{nc, *r.TLS}
 		}
 		serve(nc)
 	})
 }
+
+// compressFrom is the size of the smallest frame that is compressed.
+const compressFrom = 512
 
 // closeTimeout bounds the closing handshake of a WebSocket.
 const closeTimeout = 5 * time.Second
@@ -96,14 +114,21 @@ const closeTimeout = 5 * time.Second
 type upgraded struct {
 	net.Conn
 	ticket *preauth.Ticket
-	abort  func() // closes the socket
+	abort  func()         // closes the socket
+	frames *server.Framed // nil if every write may block
 }
+
+// Framed lets the server write without a goroutine.
+func (u upgraded) Framed() *server.Framed { return u.frames }
 
 // Ticket implements preauth.Carrier.
 func (u upgraded) Ticket() *preauth.Ticket { return u.ticket }
 
 // Close enforces closeTimeout, because the library waits without a deadline for the rest of an unfinished frame.
 func (u upgraded) Close() error {
+	if u.frames != nil && !u.frames.Socket.Empty() {
+		u.abort() // The client is not reading, so it would not answer the handshake.
+	}
 	defer time.AfterFunc(closeTimeout, u.abort).Stop()
 	return u.Conn.Close()
 }
@@ -119,6 +144,9 @@ func (e encrypted) ConnectionState() tls.ConnectionState { return e.state }
 
 // Ticket implements preauth.Carrier.
 func (e encrypted) Ticket() *preauth.Ticket { return preauth.TicketOf(e.Conn) }
+
+// Framed returns that of the connection inside.
+func (e encrypted) Framed() *server.Framed { return server.FramedOf(e.Conn) }
 
 // allowedOrigin applies the rules about origins. Without any all are welcome, as with nats-server:
 // clients authenticate by what they send, not by what a browser adds. It refuses origins beside the list, and by same_origin those that are not this server

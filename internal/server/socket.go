@@ -94,6 +94,8 @@ type socket struct {
 	nc  net.Conn
 	raw syscall.RawConn // nil where sockets cannot be used directly.
 
+	framed *Framed // nil unless nc is a WebSocket that can be written without blocking
+
 	// TLS encrypts into sealed, from which it is written like plain output. So encrypted output
 	// does not block either. It is set once, by the reader goroutine.
 	tls    atomic.Pointer[tls.Conn]
@@ -117,7 +119,7 @@ type socket struct {
 }
 
 func newSocket(nc net.Conn) *socket {
-	s := &socket{nc: nc}
+	s := &socket{nc: nc, framed: FramedOf(nc)}
 	if sc, ok := nc.(syscall.Conn); ok && rawio.Supported {
 		if raw, err := sc.SyscallConn(); err == nil {
 			s.raw = raw
@@ -246,6 +248,9 @@ func (s *socket) tryRead(fd uintptr) (done bool) {
 
 // offer writes what the socket takes at once, see broker.Conn.
 func (s *socket) offer(p []byte) (n int, clear bool, err error) {
+	if s.framed != nil {
+		return s.framed.offer(p)
+	}
 	if s.raw == nil {
 		return 0, false, nil
 	}
@@ -291,6 +296,9 @@ func (s *socket) tryWrite(fd uintptr) (done bool) {
 
 // writeAll writes everything. It fails if the socket takes nothing for the duration of the deadline.
 func (s *socket) writeAll(p []byte, deadline time.Duration) error {
+	if s.framed != nil {
+		return s.framed.writeAll(p, deadline)
+	}
 	if secure := s.tls.Load(); secure != nil {
 		if len(p) > 0 {
 			if _, err := secure.Write(p); err != nil {

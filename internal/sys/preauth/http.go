@@ -94,6 +94,14 @@ func Aborter(r *http.Request) func() {
 	return func() {}
 }
 
+// ReplaceSocket puts a wrapper of the ticket's socket in its place, below any TLS. The handler must have hijacked the
+// connection, and must not have begun to use it.
+func ReplaceSocket(r *http.Request, socket net.Conn) {
+	if c, ok := r.Context().Value(connKey{}).(*httpConn); ok {
+		c.Conn = socket
+	}
+}
+
 type httpListener struct {
 	net.Listener
 	pool *Pool
