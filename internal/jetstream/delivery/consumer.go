@@ -72,6 +72,8 @@ type Consumer struct {
 
 	view *heldView // nil unless its frozen view is charged to the account; guarded by mu
 
+	inCrowd bool // it is in Set.wakes.crowd; guarded by that lock
+
 	// The remaining fields belong to the worker that runs the consumer.
 	pause       time.Duration // how long it last waited for a slow client
 	pausedUntil int64
@@ -84,8 +86,11 @@ func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
 		c.backlog.events = append(c.backlog.events, events...)
 		return
 	}
-	wake := false
-	c.locked(func() { wake = c.notify(r, events) })
+	wake, watcher := false, false
+	c.locked(func() { wake, watcher = c.notify(r, events), c.pushWatcher })
+	if wake && watcher {
+		c.set.fanOut.changes.Add(1)
+	}
 	if wake && c.state.Load() != taskQueued {
 		c.set.wakeLater(c)
 	}

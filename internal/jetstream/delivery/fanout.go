@@ -13,6 +13,7 @@ const (
 	fanOutFrom       = 16                     // the number of watchers woken by one change from which they may be delayed
 	fanOutPerWatcher = 200 * time.Microsecond // between two passes; over ten times the CPU time of a delivery
 	fanOutPauseMax   = 10 * time.Millisecond
+	fanOutEnough     = 32 // changes per watcher that make a write cheap enough; such a pass neither waits nor starts a pause
 )
 
 // fanOut limits how often changes are delivered to a stream's watchers, so that each round of socket writes (a pass)
@@ -23,7 +24,8 @@ const (
 type fanOut struct {
 	task
 
-	holding atomic.Bool // held is not empty
+	holding atomic.Bool  // held is not empty
+	changes atomic.Int64 // for push watchers since the last pass, counted once for each watcher
 
 	mu        sync.Mutex
 	notBefore int64    // earliest time of the next pass, by the scheduler's clock
@@ -36,17 +38,18 @@ type fanOut struct {
 func (f *fanOut) hold(s *scheduler, inline, others []runner) (taken bool) {
 	woken := len(inline) + len(others)
 	if woken < fanOutFrom && !f.holding.Load() {
+		f.changes.Store(0)
 		return false
 	}
 	now := s.clock.now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	switch {
-	case now >= f.notBefore && len(f.held) > 0:
+	switch due := now >= f.notBefore || f.enough(len(f.held)+woken); {
+	case due && len(f.held) > 0:
 		s.cancelTimer(f)
 		f.release(s, now, woken, 0)
 	case woken < fanOutFrom:
-	case now >= f.notBefore:
+	case due:
 		f.passed(now, woken)
 	default:
 		for _, list := range [...][]runner{inline, others} {
@@ -63,9 +66,15 @@ func (f *fanOut) hold(s *scheduler, inline, others []runner) (taken bool) {
 	return false
 }
 
+func (f *fanOut) enough(watchers int) bool { return f.changes.Load() >= int64(fanOutEnough*watchers) }
+
 // passed records that a pass to the given number of watchers has started, and schedules the next one. f.mu is held.
 func (f *fanOut) passed(now int64, watchers int) {
 	pause := int64(min(time.Duration(watchers)*fanOutPerWatcher, fanOutPauseMax))
+	if f.enough(watchers) {
+		pause = 0
+	}
+	f.changes.Store(0)
 	f.notBefore, f.deadline = now+pause*3/4, now+pause
 }
 

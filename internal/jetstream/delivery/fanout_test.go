@@ -67,3 +67,34 @@ func TestFanOutBatchesFrequentChanges(t *testing.T) {
 		expect("after the next pause", 7, crowd...)
 	})
 }
+
+func TestFanOutDoesNotDelayBursts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := bucket(t)
+		var crowd []<-chan sent
+		for i := range 2 * fanOutFrom {
+			crowd = append(crowd, g.pushWatcher(fmt.Sprint("w", i), "k"))
+		}
+		synctest.Wait()
+		for i, step := range []struct{ puts, delivered int }{
+			{1, 1},
+			{fanOutEnough - 1, 0},
+			{1, fanOutEnough},
+			{1, 1}, // The burst has started no pause.
+			{1, 0},
+		} {
+			for range step.puts {
+				g.put("k")
+			}
+			synctest.Wait()
+			for _, ch := range crowd {
+				if len(ch) != step.delivered {
+					t.Fatalf("after step %d, a watcher has %d new changes, want %d", i, len(ch), step.delivered)
+				}
+				for range step.delivered {
+					<-ch
+				}
+			}
+		}
+	})
+}

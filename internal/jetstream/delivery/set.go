@@ -161,9 +161,10 @@ func (s *Set) wakeLater(c *Consumer) {
 	switch {
 	case !inline:
 		s.wakes.list = append(s.wakes.list, c)
+	case c.inCrowd, slices.Contains(s.wakes.inline, runner(c)):
 	case len(s.wakes.inline) == inlineMax:
-		s.wakes.crowd = append(s.wakes.crowd, c)
-	case !slices.Contains(s.wakes.inline, runner(c)):
+		c.inCrowd, s.wakes.crowd = true, append(s.wakes.crowd, c)
+	default:
 		s.wakes.inline = append(s.wakes.inline, c)
 	}
 }
@@ -178,6 +179,9 @@ func (s *Set) Applied() {
 		s.wakes.inline = s.wakes.inline[:0]
 	} else {
 		s.wakes.list = append(s.wakes.list, s.wakes.crowd...)
+	}
+	for _, r := range s.wakes.crowd {
+		r.(*Consumer).inCrowd = false
 	}
 	clear(s.wakes.crowd)
 	s.wakes.crowd = s.wakes.crowd[:0]
