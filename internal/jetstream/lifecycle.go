@@ -236,7 +236,7 @@ func (s *Service) TurnEnd() { s.acks.Send() }
 func newIngest(h *hosted) part {
 	s := h.svc
 	h.puts = ingest.New(h.stream, ingest.Options{
-		Log: h.log, Account: h.account, Tenant: h.tenant, Acks: &s.acks, Ops: &s.ops, Advisories: s.advisories,
+		Log: h.log, Account: h.account, Tenant: h.tenant, Acks: &s.acks, Ops: &s.ops, Load: &h.load, Advisories: s.advisories,
 		Server: authz.Server{Domain: s.opts.Domain, Restricted: s.opts.Restricted}, PayloadMax: s.opts.PayloadMax,
 		CheckLevel: s.checkLevel, Disabled: h.disabled, Ephemeral: s.dismiss.Registering,
 		CutOff: s.dismiss.Refuses,
@@ -247,7 +247,7 @@ func newIngest(h *hosted) part {
 func newDirect(h *hosted) part {
 	s := h.svc
 	h.gets = direct.New(h.stream, direct.Options{
-		Log: h.log, Account: h.account, Tenant: h.tenant, Ops: &s.ops, Forwarder: s.forwarder,
+		Log: h.log, Account: h.account, Tenant: h.tenant, Ops: &s.ops, Load: &h.load, Forwarder: s.forwarder,
 		CheckLevel: s.checkLevel, Disabled: h.disabled, CutOff: s.dismiss.Refuses,
 		LeaseTime: func(id string, done func(direct.LeaseTime)) { s.leaseTime(h.stream, id, done) },
 	})

@@ -48,7 +48,7 @@ func (c streamCall) msgGet() {
 func (c streamCall) msgGetHere(cs *cluster.Stream, req *msgGetRequest) {
 	var op opstats.Op
 	if kv.IsBucket(cs.Name()) {
-		op = opstats.Begin(opstats.Get)
+		op = c.svc.loadOf(cs).Begin(opstats.Get)
 	}
 	c.readSkipping(cs, direct.SkipsExpired(cs.Machine(), &req.MsgGetRequest), func(m *stream.Stream) {
 		c.replyWithMessage(cs, m, req, op, nil)

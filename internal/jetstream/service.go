@@ -144,6 +144,7 @@ type hosted struct {
 	log     *slog.Logger   // with the account and the stream as fields
 	quota   *quota.Account // of the account
 	parts   []part
+	load    opstats.Load
 
 	// These components are also in parts.
 	puts      *ingest.Handler

@@ -7,8 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream"
 )
 
-// operations collects what clients do with keys. Its labels have a handful of values each, however
-// many buckets there are.
+// operations collects what clients do with keys. The series of a bucket have no label for the result, so that their number
+// stays small.
 type operations struct{ m *Monitor }
 
 var (
@@ -16,6 +16,8 @@ var (
 		[]string{"server_id", "op", "result"}, nil)
 	opSeconds = prometheus.NewDesc("kv_op_seconds", "Time of an operation on a key, from the request to its answer",
 		[]string{"server_id", "op"}, nil)
+	bucketGetsTotal   = prometheus.NewDesc("kv_bucket_gets_total", "Gets of the bucket's keys that this server has read", bucketLabels, nil)
+	bucketWritesTotal = prometheus.NewDesc("kv_bucket_writes_total", "Writes to the bucket by this server's clients", bucketLabels, nil)
 
 	skipsTotal = prometheus.NewDesc("kv_watcher_skips_total", "Times that a watcher was outside the change window and may have missed changes",
 		[]string{"server_id"}, nil)
@@ -25,13 +27,14 @@ var (
 )
 
 func (operations) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{opsTotal, opSeconds, skipsTotal, bucketSkipsTotal, changeLogBytes, changeLogLimit} {
+	for _, d := range []*prometheus.Desc{opsTotal, opSeconds, bucketGetsTotal, bucketWritesTotal, skipsTotal, bucketSkipsTotal, changeLogBytes, changeLogLimit} {
 		ch <- d
 	}
 }
 
 func (o operations) Collect(ch chan<- prometheus.Metric) {
 	o.collectWatches(ch)
+	o.collectLoads(ch)
 	if o.m.src.Operations == nil {
 		return
 	}
@@ -41,6 +44,17 @@ func (o operations) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(opsTotal, prometheus.CounterValue, float64(n), id, op.Name, result)
 		}
 		ch <- prometheus.MustNewConstHistogram(opSeconds, op.Count(), op.Seconds, op.Within, id, op.Name)
+	}
+}
+
+func (o operations) collectLoads(ch chan<- prometheus.Metric) {
+	if o.m.src.BucketLoads == nil {
+		return
+	}
+	for _, b := range o.m.src.BucketLoads() {
+		labels := []string{o.m.src.ServerID, escapeLabel(b.Account), escapeLabel(b.Bucket)}
+		ch <- prometheus.MustNewConstMetric(bucketGetsTotal, prometheus.CounterValue, float64(b.Gets), labels...)
+		ch <- prometheus.MustNewConstMetric(bucketWritesTotal, prometheus.CounterValue, float64(b.Writes), labels...)
 	}
 }
 

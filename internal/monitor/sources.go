@@ -33,6 +33,8 @@ type Sources struct {
 	ReloadRejected func() bool
 	// Operations are those on the keys of buckets; nil without JetStream.
 	Operations func() []jetstream.Operation
+	// BucketLoads splits Operations by bucket; nil without JetStream.
+	BucketLoads func() []jetstream.BucketLoad
 	// Watches describes the change logs of buckets; nil without JetStream.
 	Watches func() jetstream.WatchStats
 	Quotas  Quotas // nil without JetStream

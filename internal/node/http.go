@@ -77,6 +77,7 @@ func (n *node) sources() monitor.Sources {
 		src.JetStream = streamStats{n.cluster, n.streams, cfg, &n.unconfigured}
 		src.Raft = n.cluster.Stats
 		src.Operations = n.streams.Operations
+		src.BucketLoads = n.streams.BucketLoads
 		src.Watches = n.streams.WatchStats
 		src.Quotas = n.streams
 	}

@@ -45,6 +45,7 @@ type Options struct {
 	Account   *broker.Account  // where requests arrive and replies are published
 	Tenant    *tenant.Account  // whose workers finish the gets that have to wait
 	Ops       *opstats.Counter // counts the gets of keys
+	Load      *opstats.Load    // counts them for this bucket
 	Forwarder *Forwarder       // nil if there are no other servers
 
 	// CheckLevel refuses a request that requires a higher API level than the cluster supports.
@@ -117,7 +118,7 @@ type answer struct {
 func (d *Handler) answerOne(m *broker.Msg, bounce func()) answer {
 	w := answer{d: d, out: m.Out, reply: m.Reply, bounce: bounce}
 	if d.bucket {
-		w.op = opstats.Begin(opstats.Get)
+		w.op = d.opts.Load.Begin(opstats.Get)
 	}
 	return w
 }

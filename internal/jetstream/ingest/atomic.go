@@ -120,7 +120,7 @@ func (b *atomicBatches) take(m *broker.Msg, h *stream.Header, why *api.Error) {
 		w := publishWaiters.Get().(*publishWaiter)
 		w.h, w.reply, w.batch, w.count, w.trace = b.h, m.Reply, id, one.members, tracedMessageOf(m)
 		if b.h.bucket {
-			w.op = opstats.Begin(opstats.Put)
+			w.op = b.h.opts.Load.Begin(opstats.Put)
 		}
 		w.work = b.h.writes.Add(m.Out, one.body.size+one.checks.size)
 		b.h.stream.Propose(one.command(), w)

@@ -34,6 +34,7 @@ type Options struct {
 	Tenant     *tenant.Account     // bounds the account's open batches
 	Acks       *Acks               // shared by all streams of the server
 	Ops        *opstats.Counter    // counts the writes to keys
+	Load       *opstats.Load       // counts them for this bucket
 	Advisories *advisory.Publisher // announces abandoned batches
 	Server     authz.Server        // names the domain, and finds the permissions of senders
 	PayloadMax func() int          // returns the server's max_payload; may be nil
@@ -174,7 +175,7 @@ func (g *Handler) publish(m *broker.Msg) {
 	w := publishWaiters.Get().(*publishWaiter)
 	w.h, w.reply, w.trace = g, m.Reply, tracedMessageOf(m)
 	if g.bucket {
-		w.op = opstats.Begin(opstats.KindOf(kv.OperationFor(h.Marker)))
+		w.op = g.opts.Load.Begin(opstats.KindOf(kv.OperationFor(h.Marker)))
 	}
 	if refused != nil {
 		w.Done(nil, refused)

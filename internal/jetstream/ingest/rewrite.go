@@ -37,7 +37,7 @@ func (g *Handler) Touch(m *broker.Msg, noValue bool, answer Answerer) {
 // data. It passes the same admission, backpressure and acknowledgement queue as a published one. The caller has
 // authorized the sender, and must be on its goroutine, which keeps the connection's writes in order.
 func (g *Handler) rewrite(m *broker.Msg, invalid *api.Error, valueBytes int, answer Answerer, encode func(block []byte) []byte) {
-	op := opstats.Begin(opstats.Put)
+	op := g.opts.Load.Begin(opstats.Put)
 	refuse := func(why *api.Error) {
 		g.opts.Ops.Done(op, opstats.FailureOf(why))
 		if why != nil { // Otherwise the outcome is unknown.

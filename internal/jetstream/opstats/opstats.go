@@ -90,15 +90,33 @@ var epoch = time.Now()
 type Op struct {
 	kind  Kind
 	begun time.Duration
+	load  *Load
 }
 
 // Begin starts to time an operation.
-func Begin(kind Kind) Op { return Op{kind, time.Since(epoch)} }
+func Begin(kind Kind) Op { return Op{kind: kind, begun: time.Since(epoch)} }
+
+// Load counts the finished operations of one bucket, whatever their results.
+type Load struct{ Gets, Writes atomic.Uint64 }
+
+// Begin starts to time an operation on the bucket. With a nil Load, only the server's Counter counts it.
+func (l *Load) Begin(kind Kind) Op {
+	op := Begin(kind)
+	op.load = l
+	return op
+}
 
 // Done counts a finished operation.
 func (o *Counter) Done(op Op, r Result) {
 	if op.kind == None {
 		return
+	}
+	switch {
+	case op.load == nil:
+	case op.kind == Get:
+		op.load.Gets.Add(1)
+	default:
+		op.load.Writes.Add(1)
 	}
 	took := time.Since(epoch) - op.begun
 	f := &o.shards[rand.Uint32()%shards].kinds[op.kind]
