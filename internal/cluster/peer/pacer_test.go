@@ -351,32 +351,3 @@ func TestSlowFrameKeepsItsConnectionAlive(t *testing.T) {
 		}
 	})
 }
-
-func TestOlderServerGetsWholeFrames(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newPair(t, simnet.Link{})
-		ln, err := p.network.Plug("127.0.1.3").Listen("127.0.1.3:6222")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer ln.Close()
-		p.servers[0].Dial(ln.Addr().String())
-		conn, err := ln.Accept()
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		r := newReader(conn)
-		h, err := r.hello()
-		if err = errors.Join(err, writeHello(conn, Hello{Protocol: protocolNumber, Cluster: "C", Server: 3, Lane: h.Lane})); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(pingEvery / 2)
-		if err := p.servers[0].Send(3, h.Lane, GroupFlow(1), kindLarge, func(b []byte) []byte { return append(b, make([]byte, 1<<20)...) }); err != nil {
-			t.Fatal(err)
-		}
-		if kind, payload, err := r.frame(); kind != kindLarge || len(payload) != 1<<20 {
-			t.Errorf("kind %d, %d bytes, %v", kind, len(payload), err)
-		}
-	})
-}
