@@ -332,11 +332,20 @@ func TestAllDisksRestored(t *testing.T) {
 
 // The meta group forgets a bucket whose only replica is on the one disk that was not restored.
 func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
-	for name, options := range map[string]func(*Options){"random ids": nil, "format held": holdFormat} {
+	for name, seed := range map[string]func() uint64{"random ids": host.RandomID, "ids of old releases": func() uint64 { return 0 }} {
 		runInBubble(t, name, func(t *testing.T) {
-			c := newRestorable(t, 3, options)
+			c := newRestorable(t, 3, nil)
 			snapshots := []vfs.FS{nil, c.snapshot(1), c.snapshot(2)}
-			old := create(t, c.servers[0], bucketOn("b", 0)).Assignment()
+			home := c.servers[0].ServerID()
+			createThrough := func(s *Cluster) {
+				insist(t, "create", func(done func(error)) {
+					command := &meta.CreateStream{Account: "$G", Config: *bucketOn("b", 0), Servers: []uint64{home}, Seed: seed()}
+					s.ProposeMeta(meta.Encode(meta.KindCreateStream, command), meta.Outcome(done))
+				})
+			}
+			createThrough(c.servers[0])
+			c.leaderOf("KV_b")
+			old := c.servers[0].Stream("$G", "KV_b").Assignment()
 			engine := c.engineOn(0, "KV_b")
 			c.write(0, "b", "secret")
 			c.servers[0].Close()
@@ -346,11 +355,7 @@ func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
 			c.start(1)
 			c.start(2)
 			// The record is made while n0 is away, so that its data is not quarantined first.
-			insist(t, "create", func(done func(error)) {
-				s := c.servers[1]
-				command := &meta.CreateStream{Account: "$G", Config: old.Config, Servers: []uint64{old.Replicas[0].Server}, Seed: host.RandomID()}
-				s.ProposeMeta(meta.Encode(meta.KindCreateStream, command), meta.Outcome(done))
-			})
+			createThrough(c.servers[1])
 			c.start(0)
 			eventually(t, "n0 follows the meta group", func() bool {
 				c.supervise()
@@ -358,7 +363,7 @@ func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
 			})
 			c.during(3*time.Second, c.never("b", "secret"))
 			s := c.servers[0].Stream("$G", "KV_b")
-			if reused := s.Assignment().Group == old.Group; reused != (options != nil) {
+			if reused := s.Assignment().Group == old.Group; reused != (seed() == 0) {
 				t.Fatalf("group %d became %d", old.Group, s.Assignment().Group)
 			} else if reused {
 				if !errors.Is(s.Healthy(), stream.ErrForeignData) {
