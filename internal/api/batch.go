@@ -7,7 +7,6 @@ const HeaderBatchPart = "Cleat-Batch-Part"
 
 // Errors of batch members that are sent in parts.
 var (
-	ErrBatchPartsHeld   = define(20032, 412, "a value this close to the size limit needs cluster format 10 in a transaction: upgrade all servers and finalize the upgrade")
 	ErrBatchPartInvalid = define(20033, 400, "invalid batch part: {reason}")
 )
 

@@ -33,7 +33,6 @@ var (
 	ErrLeaseNotFound = define(20001, 404, "lease not found: it has expired, was revoked, or belongs to another bucket")
 	ErrLeaseInvalid  = define(20002, 400, "invalid lease request: {reason}")
 	ErrLeaseLimit    = define(20003, 400, "lease limit reached: {limit}")
-	ErrLeasesHeld    = define(20004, 412, "leases need cluster format 8: upgrade all servers and finalize the upgrade")
 
 	ErrLeaseUseDenied    = define(20005, 403, "permissions violation: the user may write none of the lease's keys")
 	ErrLeaseRevokeDenied = define(20006, 403, "permissions violation: a revocation needs permission to write every key of the lease")

@@ -39,7 +39,7 @@ func TestClassify(t *testing.T) {
 		{reply(api.ErrUnavailable), ClassUnavailable, true, true},
 		{reply(api.ErrTooManyRequests), ClassBusy, true, true},
 		{reply(api.ErrInsufficientResources), ClassFull, false, true},
-		{reply(api.ErrLeasesHeld), ClassUnsupported, false, true},
+		{reply(api.ErrRequiredAPILevel), ClassUnsupported, false, true},
 		{reply(api.ErrKeysDenied), ClassDenied, false, true},
 	} {
 		err := fmt.Errorf("wrapped: %w", tc.err)

@@ -26,7 +26,7 @@ func (e *PartsError) Unwrap() error { return e.Err }
 
 // RefusedParts reports whether a PartsError means that the server cannot reassemble values.
 func (b *Bucket) RefusedParts(err error) bool {
-	return HasCode(err, api.ErrBatchPartsHeld.ErrCode, api.ErrAtomicSequenceMissing.ErrCode) ||
+	return HasCode(err, api.ErrAtomicSequenceMissing.ErrCode) ||
 		!b.reportsHistory && HasCode(err, api.ErrAtomicIncomplete.ErrCode, api.ErrMessageExceedsMaximum.ErrCode)
 }
 

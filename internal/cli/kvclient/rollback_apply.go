@@ -97,7 +97,7 @@ func (c Past) explainRoll(err error) error {
 		e.Hints = []string{"it exceeds the bucket's --max-value-size or the server's max_payload; raise the limit, or use a filter that excludes the key"}
 	// These errors mean that the server cannot accept a value that is split over several messages. nats-server does not
 	// recognize the parts, so it reports a missing batch sequence or an incomplete batch.
-	case api.ErrBatchPartsHeld.ErrCode, api.ErrAtomicSequenceMissing.ErrCode, api.ErrAtomicIncomplete.ErrCode:
+	case api.ErrAtomicSequenceMissing.ErrCode, api.ErrAtomicIncomplete.ErrCode:
 		e.Err = fmt.Errorf("%w: %s", e.Err, refused.Description)
 		e.Hints = []string{"only cleat accepts a value within about 150 bytes of the size limit; " +
 			"raise --max-value-size or max_payload, or use a filter that excludes the key"}
