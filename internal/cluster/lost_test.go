@@ -298,7 +298,7 @@ func testSoleReplicaInMemoryBeginsEmpty(t *testing.T) {
 		}
 		c.metaReady()
 		c.known("KV_m")
-		if r := c.putAnywhere(0, "KV_m", "$KV.m.k", "v"); r.Seq != 1 {
+		if r := c.putAnywhere(0, "KV_m", "$KV.m.k", "v"); r.Seq < api.RevisionJump {
 			t.Errorf("it goes on at revision %d", r.Seq)
 		}
 		if _, err := call(t, func(done func(any, error)) {

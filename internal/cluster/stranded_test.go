@@ -237,7 +237,7 @@ func TestLossesInChangeOfBucketInMemory(t *testing.T) {
 			if got := c.emptied(0); got != tc.emptied {
 				t.Fatalf("emptied: %v", got)
 			}
-			if r := c.putAnywhere(c.home(0), "KV_m", "$KV.m.k", "w"); (r.Seq < 1100) != tc.emptied {
+			if r := c.putAnywhere(c.home(0), "KV_m", "$KV.m.k", "w"); (r.Seq > api.RevisionJump) != tc.emptied || r.Seq < 1100 {
 				t.Errorf("it goes on at revision %d", r.Seq)
 			}
 		})
