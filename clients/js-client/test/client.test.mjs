@@ -80,6 +80,15 @@ it("keeps the lifetime and the digits of counters", async (t) => {
   }, { value: "1", ttl: long });
 });
 
+it("commits nothing without an add that was not awaited", async (t) => {
+  const { b } = await fresh(t);
+  await reject({ code: "invalid", message: /without awaiting tx.add/ }, b.update((tx) => {
+    tx.put("order", "done");
+    tx.add("paid", 30).catch(() => {});
+  }));
+  assert.equal(await b.get("order"), null);
+});
+
 it("lists several pages", async (t) => {
   const { b } = await fresh(t);
   const keys = Array.from({ length: 200 }, (_, i) => `r.${`${i}`.padStart(3, "0")}`);

@@ -64,6 +64,8 @@ class Run implements Transaction {
   /** failure is the first error of a method. */
   failure: unknown;
   ended = false;
+  /** adding counts the calls of add that have yet to write. A commit without them would be partial. */
+  adding = 0;
 
   constructor(readonly bucket: Bucket, readonly reading: Reading, readonly fence: Fence | undefined, readonly signal: AbortSignal) {}
 
@@ -86,7 +88,9 @@ class Run implements Transaction {
   add(key: string, amount?: number, options?: { ttl?: number }): Promise<number>;
   add(key: string, amount: bigint, options?: { ttl?: number }): Promise<bigint>;
   async add(key: string, amount: number | bigint = 1, options: { ttl?: number } = {}): Promise<number | bigint> {
+    this.adding++;
     await this.get(key);
+    this.adding--;
     let total = 0n;
     this.#write(key, () => {
       const { value, header } = this.#current(key); // A concurrent add may have written it since the get.
@@ -217,6 +221,7 @@ export class Update {
       await run.validate(); // The error may come from values that never existed together.
       throw outcome.reason;
     }
+    if (run.adding > 0) throw new LockError("invalid", "a transaction's function returned without awaiting tx.add");
     // With stale reads, only a commit can tell whether the reads were current.
     if (run.writes.size > 0 || (run.reading.stale && (run.reads.size > 0 || this.fence))) await this.#commit(run);
     else await run.validate();

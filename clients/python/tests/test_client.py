@@ -116,6 +116,15 @@ class KeyTest(ClientTest):
                     with self.assertRaisesRegex(cleatkv.Error, f": .*{cause}"):
                         await add
 
+    async def test_unawaited_add_commits_nothing(self) -> None:
+        async def pay(tx: cleatkv.Transaction) -> None:
+            tx.put("order", "done")
+            self.addCleanup(tx.add("paid", 30).close)
+
+        with self.assertRaisesRegex(ValueError, "without awaiting tx.add"):
+            await self.b.update(pay)
+        self.assertIsNone(await self.b.get("order"))
+
     async def putting(self, tx: cleatkv.Transaction, key: str, lease: cleatkv.Lease) -> None:
         tx.put(key, json=1, lease=lease)
 

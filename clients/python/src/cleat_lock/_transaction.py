@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import random
 import re
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from time import monotonic
 from typing import Any, Protocol, TypeVar
@@ -67,6 +67,7 @@ class Transaction:
         self._writes: dict[str, Step] = {}
         self._failure: Exception | None = None
         self._ended = False
+        self._adding = 0  # calls of add that have yet to write; a commit without them would be partial
 
     async def get(self, key: str) -> bytes | None:
         """Return a key's value, including this transaction's own writes, or None. The key must not change meanwhile."""
@@ -90,9 +91,14 @@ class Transaction:
         with self._using(key, writing=True):
             self._writes[key] = Step("put", key, value=encode(value, json), headers=lifetime(ttl, lease))
 
-    async def add(self, key: str, amount: int = 1, *, ttl: Duration | None = None) -> int:
+    def add(self, key: str, amount: int = 1, *, ttl: Duration | None = None) -> Coroutine[Any, Any, int]:
         """Add to a counter, and return its new value. The key keeps its lease, and its own TTL unless one is given."""
+        self._adding += 1
+        return self._add(key, amount, ttl)
+
+    async def _add(self, key: str, amount: int, ttl: Duration | None) -> int:
         await self.get(key)
+        self._adding -= 1
         with self._using(key, writing=True):
             _, value, headers = self._current(key)  # A concurrent add may have written it since the get.
             if value is not None and not re.fullmatch(rb"\s*[-+]?\d{1,64}\s*", value):
@@ -207,6 +213,8 @@ class Update:
             raise
         if tx._failure:
             raise tx._failure
+        if tx._adding:
+            raise ValueError("a transaction's function returned without awaiting tx.add")
         # With stale reads, only a commit can tell whether the reads were current.
         if tx._writes or (tx._reading.stale and (tx._reads or self._fence)):
             await self._commit(tx)
