@@ -10,13 +10,16 @@ import (
 
 // A command runs until it is stopped if it is one of these, or has one of these flags.
 var (
-	unattendedCommands = []string{"cleat dev", "cleat lock", "cleat elect", "cleat kv watch", "cleat adopt follow"}
+	unattendedCommands = []string{"cleat dev", "cleat lock", "cleat elect", "cleat adopt follow"}
 	unattendedFlags    = []string{"watch", "follow", "keep-alive"}
 )
 
 // protectLog keeps a command that runs until it is stopped from depending on the reader of its log.
 func protectLog(cmd *cobra.Command, _ []string) {
-	if slices.Contains(unattendedCommands, cmd.CommandPath()) || slices.ContainsFunc(unattendedFlags, cmd.Flags().Changed) {
+	switch path := cmd.CommandPath(); {
+	case path == "cleat kv watch": // The output of its --exec is a result.
+		logpipe.ProtectStderr()
+	case slices.Contains(unattendedCommands, path) || slices.ContainsFunc(unattendedFlags, cmd.Flags().Changed):
 		logpipe.Protect()
 	}
 }

@@ -4,6 +4,7 @@ package main
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"strings"
@@ -20,8 +21,12 @@ import (
 
 // startOn is start with the given standard output and standard error.
 func (s *stage) startOn(log *os.File, args ...string) *exec.Cmd {
+	return s.startApart(log, log, args...)
+}
+
+func (s *stage) startApart(stdout, stderr *os.File, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(s.Context(), "cleat", args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, log, log
+	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, stdout, stderr
 	cmd.Env = append(os.Environ(), "NATS_URL="+s.server.URL(), "XDG_CONFIG_HOME="+s.dir)
 	s.check(cmd.Start())
 	s.Cleanup(func() { cmd.Wait() })
@@ -95,6 +100,25 @@ func TestWatchEndsWithTheReaderOfItsOutput(t *testing.T) {
 	watch.Wait()
 	if signal := watch.ProcessState.Sys().(syscall.WaitStatus).Signal(); signal != syscall.SIGPIPE {
 		t.Errorf("the watch ended with %v", watch.ProcessState)
+	}
+}
+
+func TestWatchCommandWaitsForTheReaderOfItsOutput(t *testing.T) {
+	const size = 10 << 20 // more than the backlog of a log
+	s := newStage(t, jetstream.KeyValueConfig{})
+	s.put("k", "v")
+	r, w, err := os.Pipe()
+	s.check(err)
+	defer r.Close()
+	defer w.Close()
+	s.check(w.SetWriteDeadline(time.Now().Add(100 * time.Millisecond)))
+	filled, _ := w.Write(make([]byte, size))
+	s.startApart(w, os.Stderr, "kv", "watch", "B", "--exec", fmt.Sprintf("echo yes >started; head -c %d /dev/zero", size))
+	s.await("started", "yes")
+	time.Sleep(time.Second) // The reader pauses.
+	s.check(r.SetReadDeadline(time.Now().Add(time.Minute)))
+	if n, err := io.CopyN(io.Discard, r, int64(filled+size)); err != nil {
+		t.Errorf("read %d of %d bytes: %v", n, filled+size, err)
 	}
 }
 

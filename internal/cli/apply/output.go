@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/logpipe"
 )
 
 // outputBytesMax is how much of a failed command's output a report has.
@@ -35,7 +37,7 @@ func capture(cmd *exec.Cmd, stdout, stderr output, run func() error) error {
 	var end tail
 	err := end.tap(stderr, func(pipe *os.File) error {
 		cmd.Stdout, cmd.Stderr = pipe, pipe
-		if sameFile(stdout.File(), stderr.File()) { // One pipe keeps the order of the lines.
+		if logpipe.SameFile(stdout.File(), stderr.File()) { // One pipe keeps the order of the lines.
 			return run()
 		}
 		return end.tap(stdout, func(pipe *os.File) error {
@@ -47,12 +49,6 @@ func capture(cmd *exec.Cmd, stdout, stderr output, run func() error) error {
 		return commandError{err, end.String()}
 	}
 	return nil
-}
-
-func sameFile(a, b *os.File) bool {
-	x, errA := a.Stat()
-	y, errB := b.Stat()
-	return errA == nil && errB == nil && os.SameFile(x, y)
 }
 
 // tail keeps the last outputBytesMax bytes that are written to it.

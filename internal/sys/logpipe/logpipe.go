@@ -26,8 +26,26 @@ type Stream struct {
 
 // Protect makes all later writes succeed, and bounds their wait; see Queue. A command that ends by itself does not call
 // it, because it should wait for a pager. Call Flush before the process exits.
-func Protect() {
-	for _, s := range []*Stream{Stderr, Stdout} {
+func Protect() { protect(Stderr, Stdout) }
+
+// ProtectStderr is Protect for a command whose standard output has results, which must wait for their reader and never be
+// dropped. It protects that stream only if it leads into the log.
+func ProtectStderr() {
+	if SameFile(Stdout.file, Stderr.file) {
+		protect(Stdout)
+	}
+	protect(Stderr)
+}
+
+// SameFile reports whether two files are the same pipe, socket, terminal or file.
+func SameFile(a, b *os.File) bool {
+	x, errA := a.Stat()
+	y, errB := b.Stat()
+	return errA == nil && errB == nil && os.SameFile(x, y)
+}
+
+func protect(streams ...*Stream) {
+	for _, s := range streams {
 		w := &Writer{Queue: new(Queue), To: Duplicate(s.file)}
 		w.Queue.OnDropped = func(n int) {
 			fmt.Fprintf(w, "cleat: warning: dropped %d writes to this log, because it was not read\n", n)
