@@ -49,6 +49,7 @@ export class Incomplete extends Unavailable {}
 
 const heartbeat = 1000;
 const silenceMax = 3000;
+const noFlow = 'the server gets no flow control replies, which need the permission to publish to "$JS.FC.>"';
 
 // Under heavy writes, a feed may never reach the end of the bucket. After behindMin, the view reports that, and reloads if that
 // transfers less. After behindMax, it reloads in any case.
@@ -82,6 +83,7 @@ export class Feed {
   #last: number;
   #heard = now();
   #whole = now(); // the last time that nothing was held back
+  #stall = { subject: "", since: 0 }; // the flow control reply that the server awaits
   #end: ((error?: unknown) => void) | undefined; // undefined once the feed has ended
 
   constructor(readonly core: Core, readonly resumed: Position | undefined, readonly copy: Copy) {
@@ -186,7 +188,11 @@ export class Feed {
 
   #heartbeat(reply: string | undefined, headers: MsgHdrs): void {
     if (Number(headers.get("Nats-Last-Consumer") || this.received) !== this.received) throw new Unavailable("a message was lost");
-    const flow = reply || headers.get("Nats-Consumer-Stalled");
+    const stalled = headers.get("Nats-Consumer-Stalled");
+    // A feed whose replies never arrive gets only heartbeats. A new feed continues where it has stopped.
+    if (stalled !== this.#stall.subject) this.#stall = { subject: stalled, since: this.#heard };
+    else if (stalled && this.core.link.overdue(this.#stall.since + silenceMax)) throw new Unavailable(noFlow);
+    const flow = reply || stalled;
     if (flow) {
       this.core.link.publish(flow);
     } else if (this.#settled && this.#start) {

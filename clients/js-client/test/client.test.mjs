@@ -233,3 +233,11 @@ it("keeps snapshots, and ends its updates", async (t) => {
   assert.ok((await rest).done);
   assert.ok(view.error);
 });
+
+it("keeps a view current for a user without flow control", async (t) => {
+  const { b, as } = await fresh(t);
+  const view = await (await as("noflow")).view();
+  for (let i = 0; i < 14; i++) await b.put("k", new Uint8Array(250_000));
+  await b.put("k", "newest");
+  await until(() => view.get("k")?.string() === "newest" && !view.error);
+});

@@ -294,3 +294,10 @@ class HoldTest(ClientTest):
         await view.close()
         self.assertIsNone(await rest)
         self.assertIsNotNone(view.error)
+
+    async def test_user_without_flow_control_stays_current(self) -> None:
+        async with (await self.bucket("noflow")).view() as view:
+            for _ in range(14):
+                await self.b.put("k", bytes(250_000))
+            await self.b.put("k", "newest")
+            await until(lambda: view.get("k") == b"newest" and view.error is None)

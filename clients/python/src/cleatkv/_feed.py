@@ -27,6 +27,8 @@ BEHIND_MIN, BEHIND_MAX = 2, 10
 # The server checks subject permissions, and the grants of another domain's users, only when a feed starts.
 RENEW_INTERVAL, RENEW_INTERVAL_REMOTE = 600, 60
 
+_NO_FLOW = 'the server gets no flow control replies, which need the permission to publish to "$JS.FC.>"'
+
 _FILTER = re.compile(r"(([-/=\w]+|\*)\.)*([-/=\w]+|\*|>)", re.ASCII)
 
 Stored = tuple[bytes, int]  # a value and its revision
@@ -76,6 +78,7 @@ class Feed:
         self._began = 0  # the bucket's revision in the first event
         self._last = position.revision if position else 0
         self._heard = self._whole = monotonic()  # the last message; the last time that nothing was held back
+        self._stall = "", 0.0  # the flow control reply that the server awaits, and since when
         self._reconnects = core.link.reconnects
         self._ended: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
 
@@ -145,7 +148,9 @@ class Feed:
             else:
                 if int(headers.get("Nats-Last-Consumer", self.received)) != self.received:
                     raise Unavailable("a message was lost")
-                if reply := message.reply or headers.get("Nats-Consumer-Stalled"):
+                stalled = headers.get("Nats-Consumer-Stalled", "")
+                self._check_stall(stalled)
+                if reply := message.reply or stalled:
                     await self._core.link.nc.publish(reply)
                 elif self._settled:
                     self._last = max(self._last, int(headers.get("Nats-Last-Stream", 0)))
@@ -153,6 +158,14 @@ class Feed:
         except Exception as error:
             if not self._ended.done():
                 self._ended.set_result(error)
+
+    def _check_stall(self, awaited: str) -> None:
+        """A feed whose replies never arrive gets only heartbeats. A new feed continues where it has stopped."""
+        subject, since = self._stall
+        if awaited != subject:
+            self._stall = awaited, self._heard
+        elif awaited and self._core.link.overdue(since + SILENCE_MAX):
+            raise Unavailable(_NO_FLOW)
 
     def _change(self, message: Msg) -> None:
         tokens = message.reply.split(".")
