@@ -42,7 +42,7 @@ const policy = `
 	sys/dialname < cluster/peer, broker/leaf;
 	sys/rawio < cluster/peer, server, broker/leaf;
 	sys/preauth < cluster/peer, server, broker/leaf;
-	sys/bufpool < storage/filelog, cluster/peer, server;
+	sys/bufpool < broker, storage/filelog, cluster/peer, server;
 	cluster/transfer, sys/cpu, sys/disk, sys/uptime < cluster;
 	sys/disk, sys/descriptors < node;
 

@@ -163,14 +163,15 @@ func (o *Batch) arrive(a *Account, from *Client, to string, queues []string, m M
 	}
 	f.msg = m
 	f.msg.Account, f.msg.Client, f.msg.Out = a, from, o
-	d := delivery{batch: o, msg: &f.msg, from: from, to: to, arrived: arrived, serves: serves, plain: f.found.Plain}
-	delivered = d.sendPlain(f.found.Plain) + f.far.plan(&d, f.found.Plain)
+	d := &f.delivery
+	*d = delivery{batch: o, msg: &f.msg, from: from, to: to, arrived: arrived, serves: serves, plain: f.found.Plain}
+	delivered = d.sendPlain(f.found.Plain) + f.far.plan(d, f.found.Plain)
 	for _, q := range queues {
-		if members := f.found.Group(q); d.sendOne(members) || f.far.planOne(&d, q, members) {
+		if members := f.found.Group(q); d.sendOne(members) || f.far.planOne(d, q, members) {
 			delivered++
 		}
 	}
-	f.far.forward(&d)
+	f.far.forward(d)
 	return delivered
 }
 

@@ -3,6 +3,8 @@ package broker
 import (
 	"slices"
 	"sync"
+
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 )
 
 // Conn is the connection of a client as the broker needs it. None of its methods blocks, and none
@@ -88,7 +90,7 @@ func (q *chunks) room(n int) *chunk {
 	case n <= chunkLarge:
 		k = largeChunks.Get().(*chunk)
 	default:
-		k = &chunk{b: make([]byte, 0, n)}
+		k = &chunk{b: bufpool.Get(n)[:0]}
 	}
 	*q = append(*q, k)
 	return k
@@ -108,6 +110,8 @@ func release(k *chunk) {
 		smallChunks.Put(k)
 	case chunkLarge:
 		largeChunks.Put(k)
+	default:
+		bufpool.Put(k.b)
 	}
 }
 

@@ -88,16 +88,17 @@ func (a *Account) deliver(out *Batch, t *msgtrace.Trace, from Source, to, subj, 
 		f.msg.origin.beyond = &Beyond{Cluster: from.Cluster}
 	}
 	a.subs.Match(to, &f.found)
-	d := delivery{batch: out, msg: &f.msg, to: to, arrived: true, plain: f.found.Plain}
+	d := &f.delivery
+	*d = delivery{batch: out, msg: &f.msg, to: to, arrived: true, plain: f.found.Plain}
 	if plain {
-		delivered = d.sendPlain(f.found.Plain) + f.far.plan(&d, f.found.Plain)
+		delivered = d.sendPlain(f.found.Plain) + f.far.plan(d, f.found.Plain)
 	}
 	for _, q := range queues {
-		if members := f.found.Group(q); d.sendOne(members) || f.far.planOne(&d, q, members) {
+		if members := f.found.Group(q); d.sendOne(members) || f.far.planOne(d, q, members) {
 			delivered++
 		}
 	}
-	f.far.forward(&d)
+	f.far.forward(d)
 	return delivered
 }
 

@@ -2,7 +2,7 @@ package broker
 
 import "github.com/cleatkv/cleat/internal/subject"
 
-// Series sends consecutive messages to one subject. If the only subscriber is a client of this server, as is usual for
+// Series sends consecutive messages to one subject. If the only subscriber is a client or another server, as is usual for
 // a watcher, the subscriber is looked up once instead of for each message. A subscription that is added later then
 // misses the rest of the series. A Series must therefore carry only messages that existed when it was created, which a
 // later subscriber cannot expect to receive.
@@ -25,7 +25,7 @@ func (a *Account) SeriesTo(out *Batch, to, queue string) Series {
 	out.lookups, out.broker = out.lookups+1, a.broker
 	a.subs.Match(subj, &f.found)
 	if plain := f.found.Plain; len(f.found.Groups) == 0 && len(plain) == 1 && len(plain[0]) == 1 {
-		if sub := plain[0][0]; sub.client != nil && reach.includes(sub) {
+		if sub := plain[0][0]; (sub.client != nil || sub.remote != nil) && reach.includes(sub) {
 			s.sole = sub
 		}
 	}
@@ -47,6 +47,11 @@ func (s *Series) Deliver(class Class, subj, reply string, hdr, data []byte) {
 	f.delivery.to, f.msg = addressed(s.to, subj, reply, hdr, data)
 	f.msg.Account, f.msg.Out, f.msg.Class = s.account, s.out, class
 	f.delivery.batch, f.delivery.msg = s.out, &f.msg
-	s.sole.client.deliver(&f.delivery, s.sole)
+	if s.sole.client != nil {
+		s.sole.client.deliver(&f.delivery, s.sole)
+	} else if f.delivery.passes(s.sole) {
+		f.far.to(s.sole.remote).plain = true
+		f.far.forward(&f.delivery)
+	}
 	s.out.pop(f)
 }

@@ -51,3 +51,19 @@ func TestSeriesEqualsSingleMessages(t *testing.T) {
 		}
 	}
 }
+
+func TestSeriesToAnotherServer(t *testing.T) {
+	near, far := New().Account("A"), New().Account("A")
+	c, conn := connect(t, far, 1, nil)
+	subscribe(t, c, "in.box", "", "1")
+	interest := near.SubscribeRemote("in.box", "", route{far})
+	var out Batch
+	s := near.SeriesTo(&out, "in.box", "")
+	s.Deliver(ClassDirect, "key.1", "ack", nil, []byte("v"))
+	s.Deliver(ClassDirect, "key.2", "", nil, nil)
+	interest.Close()
+	s.Deliver(ClassDirect, "key.3", "", nil, nil)
+	if got, want := conn.take(), "MSG key.1 1 ack 1|v|MSG key.2 1 0||"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
