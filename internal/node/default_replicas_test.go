@@ -171,6 +171,21 @@ func TestDeclarationOfRealReplicaCount(t *testing.T) {
 	})
 }
 
+func TestRaisedAsyncBucketIsDeclaredAgain(t *testing.T) {
+	onHandWritten(t, storing+"kv { min_replicas: 3 }", func(t *testing.T, _ *testCluster, js jetstream.JetStream) {
+		cfg := jetstream.StreamConfig{Name: "KV_b", Subjects: []string{"$KV.b.>"}, MaxMsgsPerSubject: 1, PersistMode: jetstream.AsyncPersistMode}
+		for range 2 {
+			if _, err := js.CreateStream(t.Context(), cfg); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := js.UpdateStream(t.Context(), cfg); err != nil {
+			t.Fatal(err)
+		}
+		wantReplicas(t, js, "b", 1, 3)
+	})
+}
+
 // applyAsTerraform does what the JetStream provider up to 0.2.1 does for a bucket resource. It replaces a bucket whose
 // replica count differs from its file, and otherwise writes its other settings into the configuration that it has read.
 func applyAsTerraform(t *testing.T, js jetstream.JetStream, file jetstream.KeyValueConfig) {
