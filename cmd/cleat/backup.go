@@ -418,6 +418,7 @@ func (b *backupCommand) restoreCommand() *cobra.Command {
 		Short: "Restore buckets and streams, optionally to a point in time",
 		Long: `Restores the latest state, or that at --to-time. It checks all files first and never overwrites a bucket. Values keep
 their revisions. The next revision is advanced by --bump-revision, so that fencing tokens are not issued twice.
+By default, a memory bucket continues at the Unix time in microseconds instead, as it does after a loss.
 
 The target may also be a directory that cleat kv backup, nats stream backup or nats account backup wrote.`,
 		Example: `  cleat backup restore ./backups --bucket CONFIG

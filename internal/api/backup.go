@@ -10,6 +10,20 @@ const HeaderIdentity = "Nats-Stream-Identity"
 // have issued revisions that the copy never saw, and clients may hold them as fencing tokens.
 const RevisionJump = 1_000_000_000
 
+// ClockRevision is the revision after which a lost memory bucket continues: the Unix time in microseconds. No bucket
+// issues revisions that fast, and the time stays below 2^53 until 2255.
+func ClockRevision(now time.Time) uint64 { return uint64(max(0, now.UnixMicro())) }
+
+// RestoredRevision returns the revision after which a restored stream continues, if it skips by revisions after last.
+// By default, a memory bucket continues at ClockRevision instead: it may have done so since the backup, and will after
+// its next loss, so its revisions must be neither behind the clock nor ahead of it.
+func RestoredRevision(last, by uint64, memoryBucket bool, now time.Time) uint64 {
+	if memoryBucket && by == RevisionJump && ClockRevision(now) > last {
+		return ClockRevision(now)
+	}
+	return last + by
+}
+
 // ListOrigin identifies the cluster and the account that a list of streams belongs to.
 type ListOrigin struct {
 	Cluster string    `json:"cluster"` // random; a cluster that starts again without its data has a new one

@@ -22,6 +22,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/header"
@@ -180,11 +181,12 @@ func TestRestoreKeepsRevisionsAndConsumers(t *testing.T) {
 	r.fails(r.restore(RestoreOptions{}), "bucket B already exists")
 	r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
 	r.fails(r.restore(RestoreOptions{Bump: 1<<53 - 4}), "2^53")
+	lost := api.ClockRevision(time.Now()) // B is a memory bucket, which may have been lost after its backup.
 	r.ok(r.restore(RestoreOptions{Bump: DefaultBump}))
 	if got := r.dump("B"); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}
-	if revision := must(b.PutString(r.ctx, "k", "new")); revision != DefaultBump+4 {
+	if revision := must(b.PutString(r.ctx, "k", "new")); revision <= lost || revision > api.ClockRevision(time.Now()) {
 		t.Errorf("the next revision is %d", revision)
 	}
 	if m := must(must(r.js.Consumer(r.ctx, "JOBS", "worker")).Next()); string(m.Data()) != "1" {

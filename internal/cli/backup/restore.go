@@ -380,6 +380,6 @@ func (j *job) bump(c *catalog, by uint64) error {
 	if by >= revisionLimit || j.last+by+1 >= revisionLimit {
 		return cli.Usagef("--bump-revision %d would move %s from revision %d to 2^53 or beyond: use a smaller value", by, kv.Label(j.name), j.last)
 	}
-	j.last += by
+	j.last = api.RestoredRevision(j.last, by, kv.IsBucket(j.config.Name) && j.config.Storage == api.MemoryStorage, time.Now())
 	return nil
 }
