@@ -110,7 +110,7 @@ async function commit(b: Bucket, batch: Step[], valueMax: number, checks: Change
     const error = reply.data.length ? reply.json<{ error?: { err_code: number; description: string } }>().error : undefined;
     if (error?.err_code === 10174 || error?.err_code === 10060) throw new AtomicDisabled(error.description);
     if (error?.err_code === 10071 || error?.err_code === 10164) throw new Error("A key changed after the preview, so its transaction changed nothing.");
-    if (largest && (error?.err_code === 10054 || error?.err_code === 20032)) throw new Error(`Cannot write ${largest.key}: ${error.description}.`);
+    if (largest && error?.err_code === 10054) throw new Error(`Cannot write ${largest.key}: ${error.description}.`);
     if (error) throw new Error(error.description);
   };
   // A check is published to a key that the batch writes, because the user may lack permission to publish to its own.

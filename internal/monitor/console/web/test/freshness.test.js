@@ -74,6 +74,22 @@ scenario("a preview does not apply to a recreated bucket", async (w) => {
   assert.deepEqual(await keysOf("twice"), { k: "second" });
 });
 
+scenario("accepted losses do not apply to a recreated bucket", async (w) => {
+  await kv("add renewed --history 5");
+  for (const value of ["1", "2"]) await kv("put renewed k", value);
+  await w.open("bucket/renewed");
+  await w.press("Settings");
+  await w.dialog.locator("[name=history]").fill("1");
+  await w.press("Save");
+  await w.see("discards 1 older revision");
+  await kv("del renewed --force");
+  await kv("add renewed --history 9 --description successor");
+  await w.see("successor");
+  await w.press("Discard and save");
+  await w.see("was recreated");
+  assert.equal(JSON.parse(await kv("info renewed -o json")).history, 9);
+});
+
 scenario("purged values leave the timeline and its open moment", async (w) => {
   await kv("add purged --retain 1h");
   await kv("put purged token hunter2");

@@ -6,7 +6,7 @@ import { discards } from "../discard";
 import { count, duration, parseDuration } from "../format";
 import { go } from "../route";
 import { mayPublish, session, tell } from "../session";
-import { type Bucket, createBucket, deleteBucket, editBucket, openBucket, type Settings, settingsOf, validBucket } from "../store";
+import { type Bucket, createBucket, deleteBucket, editBucket, reopen, type Settings, settingsOf, validBucket } from "../store";
 import { release } from "../unfinished";
 
 const fresh: Settings = { name: "", description: "", history: 10, replicas: 1, storage: "file", ttl: 0, markerTTL: 0, maxBytes: -1, maxValueSize: -1, retain: "", compactAfter: "", audit: false };
@@ -56,9 +56,9 @@ function textsOf(form: HTMLFormElement): Map<keyof Settings, string> {
 }
 
 /** edit applies a change to a bucket's current settings. Unless the user has accepted them, it returns the losses instead. */
-async function edit(name: string, change: Partial<Settings>, accepted: boolean, stop: AbortSignal): Promise<string[]> {
+async function edit(opened: Bucket, change: Partial<Settings>, accepted: boolean, stop: AbortSignal): Promise<string[]> {
   for (let attempt = 0; attempt < 5; attempt++) {
-    const b = await openBucket(name);
+    const b = await reopen(opened);
     const next = { ...settingsOf(b), ...change };
     const losses = accepted ? [] : await discards(b, next);
     stop.throwIfAborted();
@@ -76,6 +76,7 @@ function valueLimitWarning({ maxValueSize = 0 }: Partial<Settings>): string {
 export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onDelete?: () => void; onClose: (changed?: boolean) => void }) {
   const fixed = bucket !== undefined && !mayPublish(`$JS.API.STREAM.UPDATE.${bucket.stream}`);
   const [s] = useState(() => (bucket ? settingsOf(bucket) : { ...fresh, replicas: clustered() ? 3 : 1 }));
+  const [opened] = useState(bucket); // The form and the accepted losses do not apply to a recreated bucket.
   const action = useAction();
   const [losses, setLosses] = useState<string[]>([]); // shown for the present input; the next submit accepts them
   const confirmation = losses.some((loss) => loss.includes("discard")) ? "Discard and save" : "Save anyway";
@@ -90,8 +91,8 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
       const change: Partial<Settings> = Object.fromEntries(changed().map(([name, text]) => [name, parsers[name](text)]));
       const [next, warning] = [{ ...s, ...change }, valueLimitWarning(change)];
       if (!validBucket.test(next.name)) throw new Error("A bucket name can contain only letters, digits, _ and -.");
-      if (bucket) {
-        const found = await edit(bucket.name, change, losses.length > 0, stop);
+      if (opened) {
+        const found = await edit(opened, change, losses.length > 0, stop);
         if (found.length) return setLosses(found);
         tell(`Updated bucket ${next.name}.${warning}`, warning !== "");
       } else {
