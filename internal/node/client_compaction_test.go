@@ -38,7 +38,7 @@ func TestClientCompactionSparesNewValues(t *testing.T) {
 			{"pdp", 0, true, 3},
 			{"dpp", 0, true, 3},
 			{"pdp", 1, false, 1},
-			{"dpp", 1, true, 3},
+			{"dpp", 1, false, 1},
 			{"dcp", 0, true, 1},
 			{"dpw", 0, false, 0},
 			{"drp", 0, true, 2},
