@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -366,11 +367,19 @@ func (j *judge) through(rev uint64) uint64 {
 	return rev
 }
 
+// clockRevisionMin is below the simulated time in microseconds, and above any other jump of revisions.
+const clockRevisionMin = 1e14
+
 // count finds writes that nobody has seen and that cannot have been: each revision belongs to a write, and only those
 // whose outcome is unknown may have one that was not seen.
 func (j *judge) count(last uint64) error {
 	if last == 0 {
 		return nil // It is not known.
+	}
+	// A server that has restarted since a memory bucket was created cannot know that it never had a write, so the bucket
+	// may start at the clock's time. A jump after a known write is still reported.
+	if lowest := slices.Min(append(slices.Collect(maps.Keys(j.byRev)), last+1)); lowest > clockRevisionMin {
+		last -= lowest - 1
 	}
 	open := uint64(0)
 	for _, o := range j.h.ops {
