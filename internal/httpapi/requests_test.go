@@ -89,7 +89,7 @@ func TestTTLAndMessage(t *testing.T) {
 		}
 	}
 	s.want(200, "", "DELETE A/a?message=done")
-	s.want(200, `{"buckets":[{"bucket":"A"},{"bucket":"B"}]}`, "GET ")
+	s.want(200, `{"buckets":[{"bucket":"A"},{"bucket":"B"},{"bucket":"PLAIN"}]}`, "GET ")
 }
 
 func TestListValues(t *testing.T) {

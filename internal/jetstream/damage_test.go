@@ -39,12 +39,12 @@ const keysStored = 400
 
 // sick is a server whose bucket "bad" has all its values on disk and none in memory; "good" is another
 // bucket.
-func sick(t *testing.T, metadata string) (*server, *simfs.FS, *text) {
+func sick(t *testing.T, stream, metadata string) (*server, *simfs.FS, *text) {
 	disk, log := simfs.New(1, simfs.Journal), &text{}
 	s := startServerOn(t, disk, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
-	for name, more := range map[string]string{"bad": metadata, "good": ""} {
-		s.ok("$JS.API.STREAM.CREATE.KV_"+name, fmt.Sprintf(`{"name":"KV_%s","subjects":["$KV.%[1]s.>"],"storage":"file","num_replicas":1,"max_msgs_per_subject":1,`+
-			`"allow_direct":true,"discard":"new","max_age":0%s}`, name, more))
+	for name, more := range map[string]string{stream: metadata, "KV_good": ""} {
+		s.ok("$JS.API.STREAM.CREATE."+name, fmt.Sprintf(`{"name":"%s","subjects":["$KV.%s.>"],"storage":"file","num_replicas":1,"max_msgs_per_subject":1,`+
+			`"allow_direct":true,"discard":"new","max_age":0%s}`, name, strings.TrimPrefix(name, "KV_"), more))
 	}
 	for i := range keysStored {
 		s.ok(fmt.Sprintf("$KV.bad.k%d", i), strings.Repeat("v", 1000))
@@ -56,11 +56,11 @@ func sick(t *testing.T, metadata string) (*server, *simfs.FS, *text) {
 
 // outOfService checks that no answer of the bucket is wrong from the moment on in which something can
 // not be read any more, that it goes out of service saying why, and that nothing else does.
-func outOfService(t *testing.T, s *server, log *text, why string) {
+func outOfService(t *testing.T, s *server, log *text, stream, why string) {
 	t.Helper()
 	refused := 0
 	for i := range keysStored {
-		m := s.request(fmt.Sprintf("$JS.API.DIRECT.GET.KV_bad.$KV.bad.k%d", i), "", "")
+		m := s.request(fmt.Sprintf("$JS.API.DIRECT.GET.%s.$KV.bad.k%d", stream, i), "", "")
 		switch {
 		case strings.HasPrefix(m.header, "NATS/1.0 503"):
 			refused++
@@ -71,11 +71,11 @@ func outOfService(t *testing.T, s *server, log *text, why string) {
 	if refused == 0 {
 		t.Fatal("nothing was refused")
 	}
-	m := s.request("$JS.API.CONSUMER.CREATE.KV_bad.w", "", `{"stream_name":"KV_bad","config":{"name":"w","deliver_policy":"last_per_subject","deliver_subject":"_INBOX.w","ack_policy":"none"}}`)
+	m := s.request("$JS.API.CONSUMER.CREATE."+stream+".w", "", `{"stream_name":"`+stream+`","config":{"name":"w","deliver_policy":"last_per_subject","deliver_subject":"_INBOX.w","ack_policy":"none"}}`)
 	if !strings.Contains(m.data, `"error"`) {
 		t.Errorf("a watch was begun: %v", m)
 	}
-	if m := s.request("$JS.API.STREAM.INFO.KV_bad", "", `{"subjects_filter":">"}`); !strings.Contains(m.data, `"error"`) {
+	if m := s.request("$JS.API.STREAM.INFO."+stream, "", `{"subjects_filter":">"}`); !strings.Contains(m.data, `"error"`) {
 		t.Errorf("the keys were listed: %.100v", m)
 	}
 	for deadline := time.Now().Add(20 * time.Second); !strings.Contains(log.String(), "out of service"); time.Sleep(50 * time.Millisecond) {
@@ -86,7 +86,7 @@ func outOfService(t *testing.T, s *server, log *text, why string) {
 	if m := s.request("$KV.bad.new", "", "x"); !strings.Contains(m.data, `"error"`) {
 		t.Errorf("a put was acknowledged: %v", m)
 	}
-	for _, part := range []string{why, "KV_bad", "cleat inspect engine data/"} {
+	for _, part := range []string{why, "stream=" + stream, "cleat inspect engine data/"} {
 		if !strings.Contains(log.String(), part) {
 			t.Errorf("the log does not say %q:\n%s", part, log)
 		}
@@ -98,7 +98,7 @@ func outOfService(t *testing.T, s *server, log *text, why string) {
 }
 
 func TestDamagedBlockStopsBucket(t *testing.T) {
-	s, disk, log := sick(t, "")
+	s, disk, log := sick(t, "KV_bad", "")
 	path, size := "", int64(0)
 	for _, p := range filesBelow(t, disk, "data/streams") {
 		if info, err := disk.Stat(p); err == nil && strings.Contains(p, "block-") && info.Size() > size {
@@ -110,11 +110,12 @@ func TestDamagedBlockStopsBucket(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	outOfService(t, s, log, path+" is damaged at offset ")
+	outOfService(t, s, log, "KV_bad", path+" is damaged at offset ")
 }
 
 func TestUnreadableTableStopsBucket(t *testing.T) {
-	s, disk, log := sick(t, `,"metadata":{"cleat.storage":"rocksdb"}`)
+	// A plain stream, because the marker index of a bucket reads its tables into the cache at the start.
+	s, disk, log := sick(t, "bad", `,"metadata":{"cleat.storage":"rocksdb"}`)
 	disk.SetHook(func(o simfs.Op) error {
 		if o.Kind == "read" && strings.HasSuffix(o.Path, ".sst") {
 			return errors.New("the disk does not answer")
@@ -122,7 +123,7 @@ func TestUnreadableTableStopsBucket(t *testing.T) {
 		return nil
 	})
 	defer disk.SetHook(nil)
-	outOfService(t, s, log, "data/rocksdb: ")
+	outOfService(t, s, log, "bad", "data/rocksdb: ")
 }
 
 func filesBelow(t *testing.T, fs vfs.FS, dir string) (paths []string) {

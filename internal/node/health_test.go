@@ -29,11 +29,15 @@ const (
 	liveness  = "/healthz?js-enabled-only=true"
 )
 
+func (c *testCluster) httpClient() *http.Client {
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return c.wires.Dial(ctx, address) }
+	return &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+}
+
 // expectPage checks the status of a monitoring page of server i, and that it contains the given texts.
 func (c *testCluster) expectPage(i int, path string, status int, texts ...string) {
 	c.t.Helper()
-	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return c.wires.Dial(ctx, address) }
-	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	client := c.httpClient()
 	resp, err := client.Get(fmt.Sprintf("http://10.0.0.%d:8222%s", i, path))
 	if err != nil {
 		c.t.Fatal(err)

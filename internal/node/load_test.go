@@ -3,7 +3,6 @@ package node
 import (
 	"fmt"
 	"io"
-	"net/http"
 	"regexp"
 	"strconv"
 	"testing"
@@ -16,7 +15,7 @@ import (
 // bucketCounts returns the sum of a bucket's series on servers 1 to 3, and their number.
 func (c *testCluster) bucketCounts(metric, bucket string) (sum, series int) {
 	c.t.Helper()
-	client := http.Client{Transport: &http.Transport{Dial: dialer{c.wires}.Dial, DisableKeepAlives: true}}
+	client := c.httpClient()
 	line := regexp.MustCompile(fmt.Sprintf(`(?m)^%s\{account="\$G",bucket=%q,.*\} (\d+)$`, metric, bucket))
 	for i := 1; i <= 3; i++ {
 		resp, err := client.Get(fmt.Sprintf("http://10.0.0.%d:8222/metrics", i))

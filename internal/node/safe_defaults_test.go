@@ -2,7 +2,6 @@ package node
 
 import (
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -96,7 +95,7 @@ func TestMonitoringPortShowsNoWatchedKeys(t *testing.T) {
 			}
 			defer w.Stop()
 		}
-		client := http.Client{Transport: &http.Transport{Dial: dialer{c.wires}.Dial, DisableKeepAlives: true}}
+		client := c.httpClient()
 		r, err := client.Get("http://10.0.0.1:8222/jsz?consumers=1&config=1")
 		if err != nil {
 			t.Fatal(err)

@@ -265,7 +265,9 @@ func TestCopiesReportWhatTheyHaveMissed(t *testing.T) {
 		delete(m.current, "gone")
 		awaitCompaction(t, m.js, "gone")
 		// This marker is compacted after the window has dropped later revisions, so it can still be replayed.
-		compactAfter := func(age string) { must(process.Output(m.hub.Cleat("", "kv", "edit", "b", "--compact-after", age, "--force"))) }
+		compactAfter := func(age string) {
+			must(process.Output(m.hub.Cleat("", "kv", "edit", "b", "--compact-after", age, "--force")))
+		}
 		compactAfter("24h")
 		m.marked("late", m.kv.Delete(t.Context(), "late"))
 		for range 6 {
