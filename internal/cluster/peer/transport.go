@@ -431,7 +431,8 @@ func (t *Transport) noteOutcomes(server uint64, outcomes int) {
 func (t *Transport) canAnswer(server uint64, more int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.mu.answers[server] += more; t.mu.answers[server] == 0 {
+	t.mu.answers[server] += more
+	if t.mu.answers[server] == 0 {
 		delete(t.mu.answers, server)
 	}
 }
