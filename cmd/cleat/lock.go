@@ -74,6 +74,8 @@ another client deletes the key, the exit code is 4.
 The lock is kept until the processes that the command leaves behind have exited, except for daemons. If they are still
 running after --linger, they are killed and cleat lock fails.
 
+SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command. Ctrl-Z is ignored.
+
 cleat lock <bucket> --list shows the bucket's locks with their holders, tokens and waiters.
 
 cleat lock <bucket> <key> --release TOKEN frees the lock of a holder that you know to be dead, without waiting for its TTL.
