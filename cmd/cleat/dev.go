@@ -23,6 +23,9 @@ The servers n1, n2 and so on are separate processes. Each has a directory under 
 and log. Running the command again restarts the same cluster with its data, and a higher --servers adds servers to
 it. For "cleat cluster", the system account has the user "sys" with the password "sys".
 
+The servers reach each other through a proxy in this process, so the cluster does not suit benchmarks. If the process
+was killed, run it again before you start one of the servers by hand.
+
 To try a failure, run one of the commands below in another terminal.`,
 		Example: `  cleat dev
   cleat dev --servers 5 --port 14222 --dir /tmp/five`,
