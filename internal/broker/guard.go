@@ -13,6 +13,9 @@ type Guard interface {
 	Admit(c *Client, subj string, header, data []byte) Verdict
 	// AdmitImported authorizes a message of any client that a service import passes to another account.
 	AdmitImported(c *Client, in *Account, subj string, header, data []byte) Verdict
+	// AdmitRelayed makes the checks that a server without JetStream could not make before it relayed a client's message.
+	// It sets only a refusal.
+	AdmitRelayed(c *Client, in *Account, subj string, header, data []byte) Verdict
 	// Delegates reports whether a client may have somebody else send a message to a subject of JetStream in an account.
 	Delegates(c *Client, in *Account, subj string) bool
 	// Shows reports whether a client with grants may receive a message.

@@ -102,3 +102,32 @@ func TestUserWhoLostAnOriginCannotReadItsOwnCopy(t *testing.T) {
 		expect("app", false, own...)
 	})
 }
+
+func TestLostOriginClosesTheCopyThroughAServerWithoutJetStream(t *testing.T) {
+	const whole = "{bucket: shop, allow: read}"
+	onHandWritten(t, copierUsers(whole), func(t *testing.T, c *testCluster, admin jetstream.JetStream) {
+		declare(t, admin, jetstream.KeyValueConfig{Bucket: "shop"})
+		_, app := c.connect(2, nats.UserInfo("app", "pw"))
+		declare(t, app, jetstream.KeyValueConfig{Bucket: "copy", Sources: []*jetstream.StreamSource{{Name: "shop"}}})
+		if _, err := admin.Publish(t.Context(), "$KV.shop.k", []byte("secret")); err != nil {
+			t.Fatal(err)
+		}
+		for _, grants := range []string{whole, ""} {
+			c.start(4, strings.TrimPrefix(copierUsers(grants), storing), 1, 2, 3)
+			time.Sleep(10 * time.Second)
+			for user, refused := range map[string]bool{"app": grants == "", "reader": false} {
+				nc, _ := c.connect(4, nats.UserInfo(user, "pw"))
+				for form, body := range map[string]string{".$KV.copy.k": "", "": `{"last_by_subj":"$KV.copy.k"}`} {
+					m, err := nc.Request("$JS.API.DIRECT.GET.KV_copy"+form, []byte(body), time.Second)
+					if err != nil {
+						t.Fatal(user, err)
+					}
+					if (string(m.Data) != "secret") != refused || strings.Contains(m.Header.Get("Description"), "may no longer read") != refused {
+						t.Errorf("%s, with the grants %q: %v %q", user, grants, m.Header, m.Data)
+					}
+				}
+			}
+			c.stop(4)
+		}
+	})
+}

@@ -31,15 +31,8 @@ type Guard struct {
 // Admit authorizes a message before it is routed.
 func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.Verdict) {
 	by := clientIn(c, c.Account(), g.Domain)
-	if by.copies() != nil && !strings.HasPrefix(subj, "$KV.") { // Not every read reaches Decide.
-		r, _ := Parse(subj, hdr, body)
-		by.remote = r.prefix
-		if refused := by.refuseCopyRead(&r); refused != nil {
-			v.Header, v.Data = r.Refusal(refused)
-			v.Decided, v.Refused = true, true
-			return v
-		}
-		by.remote = ""
+	if refusal := admitCopyRead(by, subj, hdr, body); refusal.Refused { // Not every read reaches Decide.
+		return refusal
 	}
 	name := subj
 	switch {
@@ -78,6 +71,25 @@ func (g Guard) AdmitImported(c *broker.Client, in *broker.Account, name string, 
 		return v
 	}
 	return broker.Verdict{Decided: true, Header: r.Header, Data: r.Wrap(r.Body)}
+}
+
+// AdmitRelayed refuses reads of a copy whose origin the client has lost, because only servers with JetStream know the copies.
+func (g Guard) AdmitRelayed(c *broker.Client, in *broker.Account, subj string, hdr, body []byte) broker.Verdict {
+	return admitCopyRead(clientIn(c, in, g.Domain), subj, hdr, body)
+}
+
+// admitCopyRead is refuseCopyRead for a message that has not been parsed.
+func admitCopyRead(by Sender, subj string, hdr, body []byte) (v broker.Verdict) {
+	if by.copies() == nil || strings.HasPrefix(subj, "$KV.") {
+		return v
+	}
+	r, _ := Parse(subj, hdr, body)
+	by.remote = r.prefix
+	if refused := by.refuseCopyRead(&r); refused != nil {
+		v.Header, v.Data = r.Refusal(refused)
+		v.Decided, v.Refused = true, true
+	}
+	return v
 }
 
 // Delegates reports whether a client may name a subject of JetStream as its reply subject. The caller has checked the
