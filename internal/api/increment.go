@@ -12,10 +12,6 @@ var (
 	ErrIncrementOverflow = define(20092, 409, "the result would overflow a 64-bit integer")
 	ErrIncrementOfLock   = define(20093, 409, "the key belongs to a lock")
 
-	// ErrIncrementsHeld has the code on which clients fall back to standard requests.
-	ErrIncrementsHeld = &Error{Code: 412, ErrCode: ErrRequiredAPILevel.ErrCode,
-		Description: "increments need cluster format 15: upgrade all servers and finalize the upgrade"}
-
 	ErrIncrementTTL = &Error{Code: 400, ErrCode: ErrInvalidTTL.ErrCode,
 		Description: ErrInvalidTTL.Description + ": it must be at least one second (1000000000 nanoseconds)"}
 )
