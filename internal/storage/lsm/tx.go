@@ -34,6 +34,9 @@ type writing struct {
 
 	loaded *storage.Message // by the last Load, so that a Remove of it need not read it again
 
+	subjectRun, messageRun run
+	lastLookup             uint64 // of a message
+
 	committed uint64                    // the last sequence before the change
 	deferred  map[string]deferredRecord // by key; in neither batch nor aux
 }
@@ -159,7 +162,9 @@ func (t *writing) message(seq uint64) (*storage.Message, error) {
 		return t.loaded, nil
 	}
 	v := t.view()
-	t.loaded = v.message(seq)
+	t.messageRun.note(t.nearLastMessage(seq))
+	key := t.seq(kindMessage, seq)
+	t.loaded, t.lastLookup = v.messageRecord(key, t.messageRun.get(v, key)), seq
 	return t.loaded, t.done(v)
 }
 
@@ -190,6 +195,17 @@ func (t *writing) seekFirst(seq uint64) {
 	t.st.FirstSeq, t.st.FirstTime = t.st.LastSeq+1, 0
 	if t.st.Msgs == 0 {
 		return
+	}
+	// During a run the first message is usually close, and the next one that the change needs.
+	for end := seq + runFirstProbes; seq < end && t.messageRun.active(); seq++ {
+		m, err := t.message(seq)
+		if err != nil { // Commit fails.
+			return
+		}
+		if m != nil {
+			t.st.FirstSeq, t.st.FirstTime = seq, m.Time
+			return
+		}
 	}
 	v := t.view()
 	c := &seqCursor{v: v, it: v.over(kindMessage)}
@@ -229,6 +245,7 @@ func (t *writing) write(at storage.Applied) error {
 	at.Conf = bytes.Clone(at.Conf)
 	t.st.applied = at
 	t.set(t.kind(kindState), encodeState(t.st))
+	t.endRuns()
 	if t.err != nil {
 		return t.err
 	}
@@ -238,7 +255,11 @@ func (t *writing) write(at storage.Applied) error {
 	return t.db.apply(t.batch)
 }
 
+// endRuns closes the iterators over the batch, which must precede its commit or release.
+func (t *writing) endRuns() { t.fail(errors.Join(t.subjectRun.end(), t.messageRun.end())) }
+
 func (t *writing) release() error {
+	t.endRuns()
 	t.aux.release()
 	t.aux = nil
 	return t.batch.Close()
@@ -255,7 +276,9 @@ func (t *writing) subject(subject string) (subjectRecord, bool) {
 		return l.state, l.ok
 	}
 	v := t.view()
-	s, ok := v.subject(subject)
+	t.subjectRun.note(subject > t.looked.subject)
+	key := t.text(kindSubject, subject)
+	s, ok := v.subjectRecord(key, t.subjectRun.get(v, key))
 	if t.done(v) != nil {
 		return s, false
 	}

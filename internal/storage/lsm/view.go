@@ -162,11 +162,14 @@ func (v *view) State() storage.State { return v.state().State }
 // message loads a message; nil if it is not there.
 func (v *view) message(seq uint64) *storage.Message {
 	key := v.seq(kindMessage, seq)
-	value := v.get(key)
+	return v.messageRecord(key, v.get(key))
+}
+
+func (v *view) messageRecord(key, value []byte) *storage.Message {
 	if value == nil {
 		return nil
 	}
-	m, ok := decodeMessage(seq, value)
+	m, ok := decodeMessage(lastSeqOf(key), value)
 	if !ok {
 		v.damaged(key, "a message")
 		return nil
