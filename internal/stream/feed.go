@@ -81,6 +81,7 @@ func (s *Stream) FeedPage(c *consumer.PageCursor, filters []string, from uint64)
 		return p, err
 	}
 	defer view.Release()
-	p, err = c.Read(view, view.log, filters, from)
+	scanner, _ := view.Frozen.(storage.Scanner)
+	p, err = c.Read(view, scanner, view.log, filters, from)
 	return p, errors.Join(err, view.Err())
 }

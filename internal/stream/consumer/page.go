@@ -3,6 +3,7 @@ package consumer
 import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/search"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
@@ -33,16 +34,41 @@ const (
 // fill adds the messages up to revision last that next finds, as far as they fit. next returns the zero Message at the
 // end, and false if it cannot tell.
 func (p *Page) fill(last uint64, next func(from uint64) (storage.Message, bool)) {
-	for p.Through < last && len(p.Msgs) < pageMsgsMax && p.bytes < pageBytesMax {
+	for p.wants(last) {
 		switch m, ok := next(p.Through + 1); {
 		case !ok:
 			return
 		case m.Seq == 0 || m.Seq > last:
 			p.Through = last
 		default:
-			p.Msgs, p.Through, p.bytes = append(p.Msgs, m), m.Seq, p.bytes+len(m.Header)+len(m.Data)
+			p.add(m)
 		}
 	}
+}
+
+// wants reports whether the page ends before revision last, and has room for another message.
+func (p *Page) wants(last uint64) bool {
+	return p.Through < last && len(p.Msgs) < pageMsgsMax && p.bytes < pageBytesMax
+}
+
+func (p *Page) add(m storage.Message) {
+	p.Msgs, p.Through, p.bytes = append(p.Msgs, m), m.Seq, p.bytes+len(m.Header)+len(m.Data)
+}
+
+// scan adds stored messages up to revision last in one pass, which is much cheaper than a search and a load for each.
+// It adds none if there are filters, because a pass could then read the whole stream for one match. A fill must follow,
+// which also reports a message that the scan could not read.
+func (p *Page) scan(s storage.Scanner, filters []string, last uint64) {
+	if s == nil || !search.MatchesAll(filters) || !p.wants(last) {
+		return
+	}
+	_ = s.Scan(filters, p.Through+1, pageMsgsMax-len(p.Msgs), func(m *storage.Message) bool {
+		if m.Seq > last {
+			return false
+		}
+		p.add(*m)
+		return p.wants(last)
+	})
 }
 
 // ReadRecent is Read under the stream's lock. It returns false if the page needs a frozen view.
@@ -55,8 +81,8 @@ func (c *PageCursor) ReadRecent(r storage.Reader, log *changelog.Log, filters []
 	return p, true
 }
 
-// Read returns the page that starts at revision from. r and log are a frozen view.
-func (c *PageCursor) Read(r storage.Reader, log *changelog.Log, filters []string, from uint64) (p Page, err error) {
+// Read returns the page that starts at revision from. r and log are a frozen view. s scans that view, or is nil.
+func (c *PageCursor) Read(r storage.Reader, s storage.Scanner, log *changelog.Log, filters []string, from uint64) (p Page, err error) {
 	p.Through = from - 1
 	stored := func(from uint64) (m storage.Message, _ bool) {
 		if seq, _, ok := r.NextSeq(filters, from); ok && err == nil {
@@ -64,10 +90,13 @@ func (c *PageCursor) Read(r storage.Reader, log *changelog.Log, filters []string
 		}
 		return m, err == nil
 	}
-	p.fill(min(c.Since, r.State().LastSeq), stored)
+	initial := min(c.Since, r.State().LastSeq)
+	p.scan(s, filters, initial)
+	p.fill(initial, stored)
 	window, older := log.Floor(), stored
 	if archive := changelog.OpenArchive(r); archive != nil && err == nil {
 		var plan changelog.Plan
+		s = nil                                                 // It would omit the archived revisions.
 		window, archive.Resume = min(window, archive.Resume), 0 // See feed.salvageFrom.
 		older = func(from uint64) (storage.Message, bool) {
 			m, _, inside := plan.Next(archive, filters, from)
@@ -76,6 +105,7 @@ func (c *PageCursor) Read(r storage.Reader, log *changelog.Log, filters []string
 		}
 	}
 	before, n := p.Through, len(p.Msgs)
+	p.scan(s, filters, window-1)
 	p.fill(window-1, older)
 	if uint64(len(p.Msgs)-n) < p.Through-before && !unaffected(r, log, filters, before+1, p.Through+1) {
 		p.Event.Gap = describeGap(r, filters, Gap{before + 1, window - 1})
