@@ -158,6 +158,7 @@ type remoteOrigin struct {
 
 	detail detail
 	feed   *consumer.PageCursor // see localOrigin
+	tail   *TailCount           // from the last page
 }
 
 var errOriginSilent = errors.New("no replica of the origin stream is reachable")
@@ -181,6 +182,7 @@ type PageRequest struct {
 	State    bool `json:"state,omitempty"`     // with Time: also report the state, after a read index
 
 	Feed *consumer.PageCursor `json:"feed,omitempty"`
+	Tail *TailCount           `json:"tail,omitempty"` // from the previous response
 }
 
 // PageResponse is the reply to a PageRequest.
@@ -191,6 +193,7 @@ type PageResponse struct {
 	Current  bool                 `json:"current,omitempty"` // see page; older servers leave it out
 	History  string               `json:"history,omitempty"` // likewise
 	State    *api.OriginState     `json:"state,omitempty"`
+	Tail     *TailCount           `json:"tail,omitempty"` // for the next request
 
 	// Servers before 0.10 omit these.
 	Rules     *api.OriginRules `json:"rules,omitempty"`
@@ -203,10 +206,12 @@ type PageResponse struct {
 
 func (o *remoteOrigin) page(filters []string, from uint64) (page, error) {
 	feed := o.feed
-	r, err := o.ask(&PageRequest{Filters: filters, From: from, Feed: feed, KeysOnly: o.detail == sequencesOnly, NoValues: o.detail == withoutValues})
+	r, err := o.ask(&PageRequest{Filters: filters, From: from, Feed: feed, Tail: o.tail,
+		KeysOnly: o.detail == sequencesOnly, NoValues: o.detail == withoutValues})
 	if err != nil {
 		return page{}, err
 	}
+	o.tail = r.Tail
 	pg := page{through: r.Through, pending: r.Pending, history: r.History, rules: r.Rules, current: r.Current || r.Pending == 0 && r.Through >= from}
 	if r.Event != nil && feed != nil {
 		pg.current, pg.events, pg.taken = r.Current, []api.FeedEvent{*r.Event}, func() { feed.Removals = r.Removals }
@@ -293,7 +298,9 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 		r.Through, err = from.seqAtTime(*q.Time)
 	} else if pg, err = from.page(q.Filters, q.From); err == nil {
 		r.Through, r.Current, r.History, r.Rules = pg.through, pg.current, pg.history, pg.rules
-		r.Pending, err = from.CountOf(q.Filters, r.Through+1)
+		r.Tail = new(TailCount)
+		*r.Tail, err = q.countTail(&pg, m.State().LastSeq, func(seq uint64) (uint64, error) { return m.CountOf(q.Filters, seq) })
+		r.Pending = r.Tail.Msgs
 	}
 	if err != nil {
 		return nil, err
