@@ -51,8 +51,14 @@ func startsAsJSON(text string) bool { return strings.IndexAny(strings.TrimSpace(
 // detect reads text whose format was not specified. named is the format that the file's name implies.
 func detect(raw string, named Format, o Options) (*File, error) {
 	text := unixLines.Replace(raw)
-	if format := exportFormat(text); format != "" { // Trust the content over the name, because a shell redirection can give an export any name.
+	// Trust the content over the name, because a shell redirection can give an export any name.
+	if format := exportFormat(text); format != "" {
 		return parse(raw, format, o)
+	}
+	if named != "" { // Without a name, or with the right one, the rules below find the format for much less.
+		if format := treeFormat(text); format != named && isTreeExport(text, format) {
+			return parse(raw, format, o)
+		}
 	}
 	var first string
 	if m := firstStatement.FindStringSubmatch(text); m != nil {
@@ -83,6 +89,7 @@ func detect(raw string, named Format, o Options) (*File, error) {
 		f, err = readTree(text, docs, format, o)
 	}
 	switch notFlat := err != nil || len(f.parents) > 0; {
+	case notFlat && named == "" && isTreeExport(text, treeFormat(text)): // The options do not fit the export.
 	case notFlat && named == "" && assignment.MatchString(first):
 		return parseAssignments(text, o)
 	case notFlat && named == "" && !isJSON && !isYAMLKey(first) && isCSV(raw):
@@ -93,7 +100,7 @@ func detect(raw string, named Format, o Options) (*File, error) {
 	return f, err
 }
 
-// exportFormat returns the format of text that Write or `-o csv` wrote, or "" for any other text.
+// exportFormat returns the format of text that Write or `-o csv` wrote. It returns "" for YAML, JSON and any other text.
 func exportFormat(text string) Format {
 	if format := markedFormat(text); format != "" {
 		return format
@@ -101,19 +108,32 @@ func exportFormat(text string) Format {
 	if header, _, _ := strings.Cut(text, "\n"); exportedColumns.MatchString(header) {
 		return CSV
 	}
-	// YAML and JSON exports have no marker line. Recognize them by exporting their keys again and comparing the text.
-	format := YAML
-	if startsAsJSON(text) && json.Valid([]byte(text)) {
-		format = JSON
-	}
-	if f, err := parse(text, format, Options{}); err == nil {
-		var again strings.Builder
-		err := Write(&again, f.Keys, format)
-		if err == nil && strings.TrimSpace(again.String()) == strings.TrimSpace(text) {
-			return format
-		}
-	}
 	return ""
+}
+
+// treeFormat returns the format that text has if it is a YAML or JSON export.
+func treeFormat(text string) Format {
+	if startsAsJSON(text) && json.Valid([]byte(text)) {
+		return JSON
+	}
+	return YAML
+}
+
+// isTreeExport reports whether Write wrote text as YAML or JSON. Such exports have no marker line, so it exports the
+// keys again and compares the text.
+func isTreeExport(text string, format Format) bool {
+	trimmed := strings.TrimSpace(text)
+	first, _, _ := strings.Cut(trimmed, "\n")
+	if format == YAML && !strings.Contains(first+" ", ": ") && !strings.HasPrefix(first, "? ") {
+		return false // The YAML parser would read all of a CSV file as one string.
+	}
+	f, err := parse(text, format, Options{})
+	if err != nil {
+		return false
+	}
+	var again strings.Builder
+	err = Write(&again, f.Keys, format)
+	return err == nil && strings.TrimSpace(again.String()) == trimmed
 }
 
 var exportedColumns = regexp.MustCompile(`^(key,value,encoding|(bucket,)?key,[a-z_,]*,encoding,value[a-z_,]*)$`)

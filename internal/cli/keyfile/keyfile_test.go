@@ -25,7 +25,7 @@ func roundTrip(t *testing.T, all Keys) {
 		if err != nil || escape.Text(string(data)) != string(data) {
 			t.Fatalf("%s: %q, %v", format, data, err)
 		}
-		for _, o := range []Options{{}, {Format: format}, {Name: "a.json"}, {Name: "a.env"}, {Name: "a.properties"}, {Name: "a.csv", Lenient: true}} {
+		for _, o := range []Options{{}, {Format: format}, {Name: "a.yaml"}, {Name: "a.json"}, {Name: "a.env"}, {Name: "a.properties"}, {Name: "a.csv", Lenient: true}} {
 			if f, err := Read(data, o); err != nil {
 				t.Fatalf("%s, %+v: %v\n%s", format, o, err, data)
 			} else if !maps.EqualFunc(keys, f.Keys, bytes.Equal) {
