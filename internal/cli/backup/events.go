@@ -11,27 +11,56 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // A bucket's record of its purges and edits tells a backup the moments before them, to which users want to return.
 
-const purgesKept = 3 // for each bucket in a head, and named by a restore
+const (
+	purgesKept = 3 // for each bucket in a head, and named by a restore
+
+	editWait, editPoll = 10 * time.Second, 20 * time.Millisecond // see nextEvent
+)
 
 var errReconfigured = breakError{errors.New("the configuration changed")}
 
+func (b *base) hasEvents() bool {
+	return b.History != nil && kv.IsBucket(b.Config.Name) && hasIncrements(&b.Config)
+}
+
 // events returns the purges and edits of a bucket. A backup is correct without them, so a failure yields none.
 func (w *writer) events(ctx context.Context, b *base) []api.BucketEvent {
-	if b.History == nil || !kv.IsBucket(b.Config.Name) || !hasIncrements(&b.Config) {
+	if !b.hasEvents() {
 		return nil
 	}
 	events, _ := w.source.API().Events(ctx, b.Config.Name, ">")
 	return events
 }
 
+// nextEvent returns the first purge or edit after the last checkpoint of a reconfigured bucket, or nil. It may have to
+// wait, because a listing shows a new configuration before the bucket has applied and recorded it.
+func (w *writer) nextEvent(ctx context.Context, t *track) *api.BucketEvent {
+	ctx, cancel := context.WithTimeout(ctx, editWait)
+	defer cancel()
+	for again := t.base.hasEvents(); again; {
+		events, err := w.source.API().Events(ctx, t.base.Config.Name, ">")
+		if i := slices.IndexFunc(events, func(e api.BucketEvent) bool { return e.Time.After(t.through) && e.Operation != api.EventUndoLoss }); i >= 0 {
+			return &events[i]
+		}
+		again = !natskv.Permanent(err) && loop.Sleep(ctx, editPoll)
+	}
+	return nil
+}
+
 // removalSettings are the fields of a configuration that decide which messages a stream keeps.
 var removalSettings = []string{"max_age", "max_bytes", "max_msgs", "max_msgs_per_subject", "discard", "allow_msg_ttl",
 	"subject_delete_marker_ttl", "allow_rollup_hdrs"}
+
+func changesRemovals(changes []api.SettingChange) bool {
+	return slices.ContainsFunc(changes, func(c api.SettingChange) bool { return slices.Contains(removalSettings, c.Name) })
+}
 
 // checkEdits returns errReconfigured if a bucket has had other limits since the last checkpoint. Its configuration does not
 // show an edit that was taken back, or one that preceded the bucket's first checkpoint.
@@ -41,7 +70,7 @@ func (w *writer) checkEdits(ctx context.Context, t *track, info *api.StreamInfo)
 		return nil
 	}
 	for _, e := range w.events(ctx, t.base) {
-		if e.Time.After(t.through) && slices.ContainsFunc(e.Changes, func(c api.SettingChange) bool { return slices.Contains(removalSettings, c.Name) }) {
+		if e.Time.After(t.through) && changesRemovals(e.Changes) {
 			return errReconfigured
 		}
 	}
@@ -56,12 +85,11 @@ func (w *writer) endBeforeEdit(ctx context.Context, t *track) {
 	if t.tail == nil || t.resumed || !t.announced || len(t.base.Config.Sources) > 0 {
 		return
 	}
-	events := w.events(ctx, t.base)
-	i := slices.IndexFunc(events, func(e api.BucketEvent) bool { return e.Time.After(t.through) && e.Operation != api.EventUndoLoss })
-	if i < 0 || w.readRevisions(ctx, t, events[i].After) != nil {
+	event := w.nextEvent(ctx, t)
+	if event == nil || w.readRevisions(ctx, t, event.After) != nil {
 		return
 	}
-	u := &update{Name: t.base.Config.Name, Until: events[i].Before()}
+	u := &update{Name: t.base.Config.Name, Until: event.Before()}
 	if _, err := w.appendRemovals(t, func(r *api.Removal) bool { return r.After <= t.last && r.Time <= u.Until.UnixNano() }); err != nil {
 		return
 	}

@@ -132,7 +132,8 @@ func (w *writer) copyStream(ctx context.Context, name string, p *positions) (_ *
 	}()
 	t.base.Config, t.base.Time, t.last = storedConfig(snap.Config), later(info.TimeStamp, snap.State.LastTime), snap.State.LastSeq
 	t.messages, t.bytes = snap.State.Msgs, snap.State.Bytes
-	if p == nil && snap.State.Consumers > 0 { // Date the copy after its own consumer positions were read.
+	// Date the copy after its own consumer positions were read, and after an edit that it already reflects.
+	if p == nil && snap.State.Consumers > 0 || changesRemovals(api.ConfigChanges(&info.Config, &snap.Config)) {
 		if info, err = w.source.info(ctx, name); err != nil {
 			return nil, err
 		}
