@@ -81,11 +81,16 @@ func NextLeaf(buf []byte, payloadMax int, op *LeafOp) (n, need int, err error) {
 	case op.Kind == LeafMsg:
 		return op.message(buf, arg, line, word[0]|0x20 == 'h', payloadMax)
 	case op.Kind == LeafSub || op.Kind == LeafUnsub:
-		err = op.interest(bytes.Fields(arg))
+		err = op.interest(splitAll(arg))
 	default:
 		op.Data = bytes.TrimSpace(arg)
 	}
 	return line, 0, err
+}
+
+// splitAll is split for any number of arguments. Other Unicode spaces are valid in a subject.
+func splitAll(arg []byte) [][]byte {
+	return bytes.FieldsFunc(arg, func(r rune) bool { return r == ' ' || r == '\t' || r == '\r' })
 }
 
 func (op *LeafOp) interest(args [][]byte) error {
@@ -101,7 +106,11 @@ func (op *LeafOp) interest(args [][]byte) error {
 }
 
 func (op *LeafOp) message(buf, arg []byte, line int, headed bool, payloadMax int) (n, need int, err error) {
-	args := bytes.Fields(arg)
+	var few [argsMax][]byte
+	args := few[:split(arg, &few)]
+	if len(args) == argsMax { // There may be more.
+		args = splitAll(arg)
+	}
 	sizes := 1
 	if headed {
 		sizes = 2

@@ -101,3 +101,17 @@ func FuzzNextLeaf(f *testing.F) {
 		}
 	})
 }
+
+func TestLeafSubjectKeepsUnicodeSpaces(t *testing.T) {
+	const subject = "a\u00a0b\u3000c"
+	for _, line := range [][]byte{
+		AppendLeafInterest(nil, subject, "", true),
+		AppendLeafMsg(nil, subject, "", nil, nil, []byte("v")),
+		AppendLeafMsg(nil, subject, "reply", []string{"p", "q", "r"}, nil, []byte("v")),
+	} {
+		var op LeafOp
+		if n, _, err := NextLeaf(line, 100, &op); n != len(line) || string(op.Subject) != subject {
+			t.Errorf("%q has the subject %q: %v", line, op.Subject, err)
+		}
+	}
+}
