@@ -58,6 +58,15 @@ func (b *Broker) classify(m *Msg) {
 	}
 }
 
+// classOf is classify for a message that has no frame yet. It borrows one, so that the message stays off the heap.
+func (o *Batch) classOf(a *Account, m Msg) Class {
+	f := o.push()
+	defer o.pop(f)
+	f.msg = m
+	a.broker.classify(&f.msg)
+	return f.msg.Class
+}
+
 // DeliverAs is Deliver for a message of the given class.
 func (a *Account) DeliverAs(out *Batch, class Class, to, queue, subj, reply string, hdr, data []byte) (delivered int) {
 	to, m := addressed(to, subj, reply, hdr, data)

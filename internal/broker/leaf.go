@@ -120,7 +120,7 @@ type Arrival struct {
 func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arrival) (missed string) {
 	a := c.Account()
 	msg := Msg{Subject: m.Subject, Reply: m.Reply, Header: m.Header, Data: m.Data, Content: m.Content, Trace: m.Trace, origin: origin{r, b}}
-	a.broker.classify(&msg)
+	msg.Class = out.classOf(a, msg)
 	switch {
 	case m.PrivateReply:
 		msg.Reply = a.HiddenReply(Address(m.Reply, ReachUser(b.User)))

@@ -86,6 +86,9 @@ func Match(pattern, subject string) bool {
 	if n := len(pattern) - 1; n > 0 && pattern[n-1:] == "."+tail && len(subject) > n && subject[:n] == pattern[:n] {
 		return true
 	}
+	if pattern != "" && subject != "" && pattern[0] != subject[0] && pattern[0] != star[0] && pattern[0] != tail[0] {
+		return false
+	}
 	for {
 		p, prest, pmore := strings.Cut(pattern, ".")
 		if p == tail && !pmore {

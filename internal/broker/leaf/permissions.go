@@ -104,7 +104,7 @@ func (p *permissions) needsPrivateReply(reply string) bool {
 // remote has checked it as a name in its own domain, so a reply must not reach the local stream or API of that name.
 // Nor may it reach a shared API, as a request whose body no server has checked for the user.
 func (p *permissions) isLocalOnly(reply string) bool {
-	return strings.HasPrefix(reply, "$") && (!p.localReceive.allows(reply) || strings.HasPrefix(reply, "$JS.API."))
+	return strings.HasPrefix(reply, "$") && !strings.HasPrefix(reply, broker.AckPrefix) && (!p.localReceive.allows(reply) || strings.HasPrefix(reply, "$JS.API."))
 }
 
 // mayName is broker.Client.MayName for the remote. A reply subject that fails is replaced instead of refused, because it
