@@ -113,7 +113,7 @@ var table = [end]struct {
 	LogNotReset:      {"log-not-reset", "the old log remains in effect after a crash that follows a snapshot installation", "groups TestSimSeeds", 50},
 	SegmentRaced:     {"segment-raced", "the log's writer creates a segment itself, and may replace the one that the allocator creates", "clusters operator", 40},
 	LogPinned:        {"log-pinned", "entries stay for a follower that answers but cannot append, and a large group is never relocated", "clusters operator", 40},
-	RetiredEarly:     {"retired-early", "a sweep deletes log segments before the groups in them are relocated", "clusters secrets crashes", 20},
+	RetiredEarly:     {"retired-early", "a sweep deletes log segments before the groups in them are relocated", "clusters secrets retirements", 20},
 
 	EarlyRead:         {"early-read", "a restarted sole voter answers a learner's read before it has committed an entry in its term", "groups TestSimMembers", 100},
 	ReadWithoutQuorum: {"read-without-quorum", "a leader serves reads without confirming its leadership", "clusters learners", 60},

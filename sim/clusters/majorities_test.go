@@ -91,7 +91,12 @@ func (a *actor) comeBack() {
 	where := []string{"/streams/", "/rocksdb/", "/meta", "/wal/"}[a.random.IntN(4)]
 	disk := h.endAt(where, 1+a.random.IntN(40), simfs.Outcome(a.random.IntN(4)))
 	a.join([]int{i})
-	for end := time.Now().Add(2 * time.Second); disk.Load() == nil && time.Now().Before(end); {
+	h.restartIfEnded(disk, 2*time.Second)
+}
+
+// restartIfEnded waits for the power cut that endAt has arranged, and then starts the server. It cancels a cut that is late.
+func (h *host) restartIfEnded(disk *atomic.Pointer[simfs.FS], within time.Duration) {
+	for end := time.Now().Add(within); disk.Load() == nil && time.Now().Before(end); {
 		time.Sleep(20 * time.Millisecond)
 	}
 	h.hook(nil)
@@ -104,12 +109,17 @@ func (a *actor) comeBack() {
 // endAt ends a machine at the nth call from now on that changes something below a directory, and keeps what is left on its
 // disk then. Whoever asks for that calls replug when it has happened.
 func (h *host) endAt(where string, n int, left simfs.Outcome) *atomic.Pointer[simfs.FS] {
+	return h.endWhen(func(op simfs.Op) bool { return strings.Contains(op.Path, where) }, n, left)
+}
+
+// endWhen is endAt for the writes that counts accepts.
+func (h *host) endWhen(counts func(simfs.Op) bool, n int, left simfs.Outcome) *atomic.Pointer[simfs.FS] {
 	var disk atomic.Pointer[simfs.FS]
 	var calls atomic.Int64
 	if l := h.now(); l != nil {
 		now := h.disk
 		h.hook(func(op simfs.Op) error {
-			if op.Writes() && strings.Contains(op.Path, where) && calls.Add(1) == int64(n) {
+			if op.Writes() && counts(op) && calls.Add(1) == int64(n) {
 				h.w.note("%s ends at %s: %s of what was not synced is left", h.name, op, left)
 				l.over.Store(true)
 				l.port.Unplug(true)

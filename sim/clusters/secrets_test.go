@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cleatkv/cleat/test/residue"
 )
 
@@ -15,6 +17,7 @@ import (
 
 func init() {
 	actors["secrets"] = (*actor).secrets
+	actors["retirements"] = (*actor).interruptRetirement
 	companions = append(companions, "secrets")
 }
 
@@ -69,6 +72,23 @@ func (a *actor) secrets() {
 			w.within(2*healTime, "the secrets leave the disk of "+h.name, func() error { return h.swept(purged) })
 		}
 	})
+}
+
+// interruptRetirement cuts a server's power just after it has deleted a log segment, when all that the segment held must be
+// durable elsewhere. The log's fsyncs are slow meanwhile, so that a deletion which does not wait for them comes first.
+func (a *actor) interruptRetirement() {
+	if a.w.sweepSpeedup == 1 {
+		return
+	}
+	var deleted atomic.Bool
+	sinceDeletion := func(op simfs.Op) bool {
+		if strings.HasPrefix(op.Kind, "sync") && strings.Contains(op.Path, "/wal/") {
+			time.Sleep(10 * time.Millisecond)
+		}
+		return deleted.Load() || op.Kind == "remove" && strings.HasSuffix(op.Path, ".wal") && deleted.Swap(true)
+	}
+	h := a.host()
+	h.restartIfEnded(h.endWhen(sinceDeletion, 1+a.random.IntN(2), simfs.Subset), 5*time.Second)
 }
 
 // swept returns an error unless the server has finished its sweeps. A secret that is on its disk then breaks a rule.
