@@ -56,14 +56,15 @@ func (p *Page) add(m storage.Message) {
 }
 
 // scan adds stored messages up to revision last in one pass, which is much cheaper than a search and a load for each.
-// It adds none if there are filters, because a pass could then read the whole stream for one match. A fill must follow,
-// which also reports a message that the scan could not read.
+// It ends at the first message that matches no filter, because the next match may be far away. A fill must follow, which
+// also reports a message that the scan could not read.
 func (p *Page) scan(s storage.Scanner, filters []string, last uint64) {
-	if s == nil || !search.MatchesAll(filters) || !p.wants(last) {
+	if s == nil || !p.wants(last) {
 		return
 	}
-	_ = s.Scan(filters, p.Through+1, pageMsgsMax-len(p.Msgs), func(m *storage.Message) bool {
-		if m.Seq > last {
+	matches := search.Matcher(filters)
+	_ = s.Scan(nil, p.Through+1, pageMsgsMax-len(p.Msgs), func(m *storage.Message) bool {
+		if m.Seq > last || !matches(m.Subject) {
 			return false
 		}
 		p.add(*m)

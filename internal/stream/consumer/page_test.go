@@ -47,7 +47,7 @@ func TestScannedPagesEqualLoadedOnes(t *testing.T) {
 	s.commit(nil)
 	last := s.engine.State().LastSeq
 	log := changelog.NewBudget(1 << 20).NewLog(last)
-	for _, filter := range []string{">", "k.1.>"} {
+	for _, filter := range []string{">", "k.>", "k.1.>"} {
 		for _, since := range []uint64{0, 700, last} {
 			c, filters := &PageCursor{Since: since}, []string{filter}
 			for from := uint64(1); from <= last; {
@@ -58,7 +58,7 @@ func TestScannedPagesEqualLoadedOnes(t *testing.T) {
 				if err := errors.Join(err, errScanned, errResumed); err != nil || !reflect.DeepEqual(scanned, want) || !reflect.DeepEqual(resumed, want) {
 					t.Fatalf("%s since %d: the pages from %d differ, error %v", filter, since, from, err)
 				}
-				if filter == ">" && r.loads > 2 {
+				if filter != "k.1.>" && r.loads > 2 {
 					t.Errorf("since %d: the page from %d took %d loads", since, from, r.loads)
 				}
 				from = want.Through + 1
