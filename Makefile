@@ -119,7 +119,8 @@ bench: build deps ## Measure cleat beside nats-server and etcd, and rewrite the 
 	cd bench && go run . $(ARGS)
 
 pgo: build ## Regenerate cmd/cleat/default.pgo, the CPU profile that optimizes every build of the server. Needs an idle machine.
-	cd bench && go run . -peers=false -rounds 1 -for 4s -only '^(headline|settings-on|concurrent|put|get|watch|thousand|rocksdb)$$' -profile ../cmd/cleat/default.pgo
+	cd bench && go run . -peers=false -rounds 1 -for 4s -only '^(headline|settings-on|concurrent|put|get|watch|thousand|rocksdb|wide)$$' \
+		-steps '^((put|get)-(1|64)|pipelined|gets|large|fan-out|list|values|spread|restart|publish-.*|.*-watch-.*|.*-stream-consume)$$' -profile ../cmd/cleat/default.pgo
 
 release: ## Archives, packages, a container image, checksums: in dist/. VERSION=v1.2.3, by default that of the commit's tag.
 	cd release && go run . -version "$(VERSION)"
