@@ -30,7 +30,8 @@ func NewStandIn(a *Account, id Identity, t Traits, leaf bool) *Client {
 
 // DeliverToServices takes a message that another server has relayed and delivers it to the matching stream and
 // JetStream API subscriptions. It returns how many received it. A subscription is skipped if selected returns false for
-// its subject. Only the exported fields of m are used. A refusal by the Guard is answered, and counts as one delivery.
+// its subject. Only the exported fields of m are used. If the Guard refuses the message, it replies with that refusal
+// and returns 1.
 func (a *Account) DeliverToServices(out *Batch, m *Msg, selected func(subj string) bool) (delivered int) {
 	if guard := a.broker.Guard; guard != nil && m.Client != nil {
 		if v := guard.AdmitRelayed(m.Client, a, m.Subject, m.Header, m.Data); v.Refused {

@@ -86,6 +86,7 @@ func Match(pattern, subject string) bool {
 	if n := len(pattern) - 1; n > 0 && pattern[n-1:] == "."+tail && len(subject) > n && subject[:n] == pattern[:n] {
 		return true
 	}
+	// Most patterns of a deny list differ from the subject in their first byte.
 	if pattern != "" && subject != "" && pattern[0] != subject[0] && pattern[0] != star[0] && pattern[0] != tail[0] {
 		return false
 	}

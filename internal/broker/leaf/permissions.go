@@ -104,6 +104,7 @@ func (p *permissions) needsPrivateReply(reply string) bool {
 // remote has checked it as a name in its own domain, so a reply must not reach the local stream or API of that name.
 // Nor may it reach a shared API, as a request whose body no server has checked for the user.
 func (p *permissions) isLocalOnly(reply string) bool {
+	// No local subject matches an ack subject, so deliveries skip the filter.
 	return strings.HasPrefix(reply, "$") && !strings.HasPrefix(reply, broker.AckPrefix) && (!p.localReceive.allows(reply) || strings.HasPrefix(reply, "$JS.API."))
 }
 

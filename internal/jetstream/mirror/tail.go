@@ -4,7 +4,8 @@ package mirror
 const tailCarriedMin = 4096
 
 // TailCount is the number of messages that a remote reader has yet to read. Counting them can read them all, so a count for
-// every page would make a catch-up quadratic. The reader instead returns a large count with its next request.
+// every page would make a catch-up quadratic. So the reader sends a large count back with its next request, and the origin
+// updates it.
 type TailCount struct {
 	From uint64 `json:"from"`
 	Last uint64 `json:"last"` // the origin's last sequence when it counted

@@ -56,8 +56,8 @@ func (p *Page) add(m storage.Message) {
 }
 
 // scan adds stored messages up to revision last in one pass, which is much cheaper than a search and a load for each.
-// It ends at the first message that matches no filter, because the next match may be far away. A fill must follow, which
-// also reports a message that the scan could not read.
+// It ends at the first message that matches no filter, because the next match may be far away. The caller must then call
+// fill, which completes the page and reports a message that the scan could not read.
 func (p *Page) scan(s storage.Scanner, filters []string, last uint64) {
 	if s == nil || !p.wants(last) {
 		return
