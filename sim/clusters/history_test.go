@@ -370,6 +370,23 @@ func (j *judge) through(rev uint64) uint64 {
 // clockRevisionMin is below the simulated time in microseconds, and above any other jump of revisions.
 const clockRevisionMin = 1e14
 
+// firstIssued returns 1, or the lowest known revision of a memory bucket that started at the clock's time. Such a bucket
+// never issued the revisions below its start, and rightly refuses to resume after them.
+func (h *history) firstIssued() uint64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	lowest := h.high
+	for _, o := range h.ops {
+		if o.err == nil && o.got.rev != 0 {
+			lowest = min(lowest, o.got.rev)
+		}
+	}
+	if lowest > clockRevisionMin {
+		return lowest
+	}
+	return 1
+}
+
 // count finds writes that nobody has seen and that cannot have been: each revision belongs to a write, and only those
 // whose outcome is unknown may have one that was not seen.
 func (j *judge) count(last uint64) error {

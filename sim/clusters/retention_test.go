@@ -18,10 +18,11 @@ import (
 // retentionFromSeed is the first seed after the default ones of TestSeeds.
 const retentionFromSeed = 125
 
-// The default seeds have no retention. These cover strict and ordinary resumes on each engine.
+// The default seeds have no retention. These cover strict and ordinary resumes on each engine. In seed 237, the
+// memory bucket starts at the clock's time.
 func TestRetentionSeeds(t *testing.T) {
 	effort.Long(t)
-	for _, seed := range []uint64{138, 141, 144} {
+	for _, seed := range []uint64{138, 141, 144, 237} {
 		simulate(t, seed)
 	}
 }
@@ -52,14 +53,15 @@ func (c *client) writeExpiring(b *bucket) {
 
 // resume starts a watcher at every server, after a revision below last. The first one resumes from the beginning.
 func (w *world) resume(b *bucket, last uint64) {
-	if !b.retains() || last < 2 {
+	first := b.history.firstIssued()
+	if !b.retains() || last <= first {
 		return
 	}
 	random := w.randomOf("resume " + b.Name)
 	for i, h := range w.hosts {
-		after := uint64(1)
+		after := first
 		if i > 0 {
-			after += random.Uint64N(last - 1)
+			after += random.Uint64N(last - first)
 		}
 		v := &watcher{w: w, home: h, b: b, h: b.history, name: fmt.Sprint("resumer", b.Name, h.name), pulls: i%2 == 1,
 			whole: true, last: after, resumed: after, resumedAt: time.Now()}
