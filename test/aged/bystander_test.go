@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -51,7 +50,7 @@ func BenchmarkBystander(b *testing.B) {
 				r.measure("copied delete", r.deleteCopied)
 				r.measure("mirrored purge", r.purgeMirrored)
 				r.measure("locks", r.contend)
-				r.measure("sweep", r.sweep)
+				r.measure("sweep", r.prepareSweep())
 			}
 			b.ReportMetric(0, "ns/op")
 		})
@@ -268,20 +267,4 @@ func (r *run) shorten() {
 		}
 		return err
 	})
-}
-
-// sweep purges a key of the aged bucket, and waits until all servers have swept it.
-func (r *run) sweep() {
-	r.cleat("kv", "purge", r.Name, "busy.0", "--force")
-	time.Sleep(time.Second) // The followers apply it.
-	for _, s := range r.servers {
-		r.must(wait.Poll(30*time.Minute, func() error {
-			time.Sleep(time.Second)
-			page, err := s.Get("/metrics")
-			if err == nil && !regexp.MustCompile(`(?m)^cleat_sweep_pending_seconds\S* 0$`).MatchString(page) {
-				err = fmt.Errorf("%s is still sweeping", s.Name)
-			}
-			return err
-		}))
-	}
 }
