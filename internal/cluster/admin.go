@@ -48,11 +48,7 @@ func (c *Cluster) createStream(account string, by Requester, cfg *api.StreamConf
 		done(nil, false, refused)
 		return
 	}
-	c.place(account, cfg, full.ids(), func(servers []uint64, err error) {
-		if s := c.Stream(account, cfg.Name); err != nil && s != nil && replaces == 0 {
-			// It exists, so nothing will be placed, unless it is deleted meanwhile.
-			servers, err = placer.SameServers(s.Assignment(), cfg)
-		}
+	propose := func(servers []uint64, err error) {
 		if err != nil {
 			done(nil, false, full.explain(err))
 			return
@@ -65,6 +61,23 @@ func (c *Cluster) createStream(account string, by Requester, cfg *api.StreamConf
 				c.opts.Logger.Warn("Created a degraded stream: a replica is on an offline server", "account", account, "stream", cfg.Name, "server", c.PeerName(servers[i]))
 			}
 			done(s, created, err)
+		})
+	}
+	c.place(account, cfg, full.ids(), func(servers []uint64, err error) {
+		if err == nil || replaces != 0 || c.Stream(account, cfg.Name) == nil {
+			propose(servers, err)
+			return
+		}
+		// An existing stream needs no placement, but this server may have missed its deletion or an update.
+		c.ReadMeta(func(unread error) {
+			if unread != nil {
+				done(nil, false, ErrUnavailable)
+				return
+			}
+			if s := c.Meta().Stream(meta.Key{Account: account, Name: cfg.Name}); s != nil {
+				servers, err = placer.SameServers(s, cfg)
+			}
+			propose(servers, err)
 		})
 	})
 }

@@ -116,3 +116,21 @@ func TestCreateWithServersDown(t *testing.T) {
 		c.read(4, "KV_b", "$KV.b.k", "v")
 	})
 }
+
+// A server without a quorum cannot know whether the stream has been deleted.
+func TestCreateConflictNeedsQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := taggedTrio(t, "", "", "", "")
+		create(t, c.servers[0], bucket("b", 3, api.FileStorage))
+		unplaceable := bucket("b", 5, api.FileStorage)
+		if err := c.tryCreate(unplaceable); !errors.Is(err, api.ErrStreamNameExists) {
+			t.Errorf("with a quorum: %v", err)
+		}
+		c.servers[1].Close()
+		c.servers[2].Close()
+		time.Sleep(5 * time.Second)
+		if err := c.tryCreate(unplaceable); !errors.Is(err, ErrUnavailable) {
+			t.Errorf("without a quorum: %v", err)
+		}
+	})
+}
