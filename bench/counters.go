@@ -26,7 +26,7 @@ var errLostSwap = errors.New("the key has changed")
 
 // increments has all clients add to one key: with one request on cleat, and by compare-and-swap elsewhere.
 func increments(t *trial) (metrics, error) {
-	if t.cluster.system.kind == cleat {
+	if t.cluster.system.isCleat() {
 		return t.closedLoop(loopSpec{op: opIncrement, conns: counterClients, window: 1, keys: 1})
 	}
 	swappers := make([]swapper, counterClients)
