@@ -249,7 +249,8 @@ type listed struct {
 // listPackages returns the packages of internal and cmd with what their non-test files import.
 func listPackages(t *testing.T) []listed {
 	t.Helper()
-	cmd := exec.Command("go", "list", "-e", "-json=ImportPath,Imports", "./internal/...", "./cmd/...")
+	// With a profile, go list reports a second variant of every package that the server imports.
+	cmd := exec.Command("go", "list", "-pgo=off", "-e", "-json=ImportPath,Imports", "./internal/...", "./cmd/...")
 	cmd.Dir = ".."
 	out, err := cmd.Output()
 	if err != nil {
