@@ -115,7 +115,8 @@ scenario("a draft is reviewed during an outage, and a save whose reply is lost i
   w.link.heal();
   await w.row("k").getByText("new").waitFor();
   assert.doesNotMatch(await w.page.locator("main").innerText(), /another client/i);
-  await w.page.clock.runFor(10_000); // The request times out.
+  // The request times out. Unlike runFor, a jump cannot also expire the notice that follows.
+  await w.page.clock.fastForward(10_000);
   await w.see("Saved as revision 2");
 });
 
