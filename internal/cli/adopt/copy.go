@@ -83,6 +83,8 @@ func (m *Move) send(ctx context.Context, s *Status, p api.RestorePart, consumers
 				return nil
 			case msg.Seq > state.LastSeq:
 				return errStopReading // It was written after the status query; the next round copies it.
+			case s.new != nil && s.new.Config.exceededBy(msg.Size()):
+				return nil // The copy keeps its first size limit. The switch finds the message missing, and restarts the copy.
 			}
 			n++
 			if n%10_000 == 0 && m.Progress != nil {

@@ -90,6 +90,29 @@ func TestFullBucketKeepsItsKeys(t *testing.T) {
 	}
 }
 
+func TestValueLargerThanTheFirstCopysLimit(t *testing.T) {
+	large := strings.Repeat("v", 2000)
+	for _, keys := range []string{"large", "large b", "a large", "a large b"} {
+		t.Run(keys, func(t *testing.T) {
+			m := newBucketMove(t, map[string]any{"discard": "old", "max_bytes": 1000, "max_msgs_per_subject": 1})
+			m.follow()
+			m.config["max_bytes"] = -1
+			m.ok(m.From.request(t.Context(), "STREAM.UPDATE.KV_b", m.config, nil))
+			values := map[string]string{"a": "1", "large": large, "b": "2"}
+			for key := range strings.FieldsSeq(keys) {
+				m.request(m.From, "$KV.b."+key, values[key], nil)
+			}
+			m.follow()
+			m.complete()
+			for key := range strings.FieldsSeq(keys) {
+				if got := string(m.get(key).Data); got != values[key] {
+					t.Errorf("%s has %d bytes, want %d", key, len(got), len(values[key]))
+				}
+			}
+		})
+	}
+}
+
 func TestDeadlinesSurviveEditsAfterTheFirstCopy(t *testing.T) {
 	m := newBucketMove(t, map[string]any{"max_msgs_per_subject": 5, "allow_rollup_hdrs": true})
 	edit := func(setting string, value any) {
