@@ -70,7 +70,8 @@ func (o *origin) compareAfterRestore() error {
 	current := func(_ string, want, got key) error { return sameValue(want, got) }
 	for f, accepts := range map[*follower]rule{o.mirror: current, o.source: want.sourced} {
 		kind := f.kind + " of a restored origin"
-		// A source that was full may never have stored the origin's last revisions, if they expired meanwhile.
+		// A source stops copying while it is at its size limit. If the origin's newest revisions expire during that time,
+		// the source never stores them, and may report them as a gap after the restore.
 		complete := f.kind != kindSource || !f.unlimited
 		if got, ok := o.compare(kind, f.bucket, want, accepts); ok && complete && !got.link().Missed.Time.IsZero() {
 			o.fail(kind, fmt.Errorf("it was current, but reports a gap at %s", got.link().Missed.Time.Format(time.RFC3339)))
