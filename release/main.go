@@ -126,7 +126,7 @@ func describe(source, out, version string) (*release, error) {
 	}
 	if version == "" {
 		tag, _ := git("describe", "--tags", "--match", "v[0-9]*", "--dirty") // An untagged commit is not a release.
-		version = cmp.Or(tag, "0.13.0-dev-g"+commit[:7])
+		version = cmp.Or(tag, "0.14.0-dev-g"+commit[:7])
 	}
 	source, err = filepath.Abs(source)
 	if err != nil {

@@ -30,7 +30,7 @@ With --kubernetes, a kustomization takes the place of the hosts' directories, an
 Run it again to change hosts, users or passwords, or to copy your edits of users.conf and backup.env to the hosts'
 directories. A run that changes no host or user renews the servers' certificates. Your edits are kept.`,
 		Example: `  cleat init prod --hosts n1.example.com,n2.example.com,n3.example.com --backup s3://backups/prod
-  cleat init prod --kubernetes kv --image registry.example.com/cleat:0.13.0 --backup s3://backups/prod
+  cleat init prod --kubernetes kv --image registry.example.com/cleat:0.14.0 --backup s3://backups/prod
   cleat init prod --backup-env AWS_ACCESS_KEY_ID --backup-env AWS_SECRET_ACCESS_KEY
   cleat init prod --hosts n4.example.com,n5.example.com
   cleat init prod --add-user shop --grant read+write:orders --grant 'read:config:shop.>'

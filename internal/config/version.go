@@ -14,7 +14,7 @@ var tag, commit, date string
 var Version, Commit, Date = build(debug.ReadBuildInfo())
 
 // sourceVersion is the version of a build that "make release" has not stamped with a tag.
-const sourceVersion = "0.13.0"
+const sourceVersion = "0.14.0"
 
 func build(info *debug.BuildInfo, ok bool) (string, string, string) {
 	revision, when := commit, date

@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 
 const patience = 10 * time.Minute
 
-const currentVersion = "0.13.0"
+const currentVersion = "0.14.0"
 
 // site is the workstation "ws" and the hosts. All of them mount /share, where the operator works in /share/ops.
 type site struct {

@@ -209,7 +209,7 @@ func (s *site) loseDirectory() {
 			esac
 		done`)
 	first, _, _ := strings.Cut(s.blocks("Install")[0].text, "\nprod/apply.sh")
-	s.run(first + " --image cleat:0.13.0; cp lost/*.yaml prod/; kubectl -n cleat-test apply -f prod/kubernetes/secrets/user-app.yaml")
+	s.run(first + " --image cleat:0.14.0; cp lost/*.yaml prod/; kubectl -n cleat-test apply -f prod/kubernetes/secrets/user-app.yaml")
 	s.follow("If prod/ is lost")
 }
 

@@ -73,7 +73,7 @@ func newSite(t *testing.T) *site {
 	if *released == "" || external && slices.Contains(named, "") {
 		t.Fatal("name the binary of the last release with -released, and a disposable cluster with all of -kubeconfig, -context and -load")
 	}
-	archives := []string{s.image(root, *released, previousVersion), s.image(root, current[0], "0.13.0"), s.dir + "/tools.tar"}
+	archives := []string{s.image(root, *released, previousVersion), s.image(root, current[0], "0.14.0"), s.dir + "/tools.tar"}
 	s.run(`"$TESTDATA/pack.sh" cleat-test-tools:1 tools.tar [] cleat nginx weed kubernetes.test`)
 	if external {
 		s.run(`umask 077; kubectl --kubeconfig "$1" --context "$2" config view --minify --flatten >kubeconfig`, *kubeconfig, *kubeContext)
@@ -199,7 +199,7 @@ var (
 	fence = regexp.MustCompile("(?ms)^```(\\w+) ?([^\n]*)\n(.*?)^```$")
 	local = strings.NewReplacer(
 		"registry.example.com/cleat:VERSION", "cleat:"+previousVersion,
-		"registry.example.com/cleat:NEXT", "cleat:0.13.0",
+		"registry.example.com/cleat:NEXT", "cleat:0.14.0",
 		"registry.example.com/web:1", "cleat-test-tools:1",
 		"--backup s3:", "--backup-env AWS_ENDPOINT_URL=http://s3.cleat-test.svc:8333 --backup-env AWS_REGION --backup s3:",
 		"CLUSTER", "$(cat lost-cluster)")

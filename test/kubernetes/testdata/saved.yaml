@@ -8,7 +8,7 @@ spec:
     - { name: data, persistentVolumeClaim: { claimName: CLAIM } }
   containers:
     - name: preview
-      image: cleat:0.13.0
+      image: cleat:0.14.0
       command: [cleat, cluster, recover, --from=/data]
       securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
       volumeMounts:
