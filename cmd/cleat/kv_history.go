@@ -110,9 +110,12 @@ func (r *clientRun) excerpt(e jetstream.KeyValueEntry, directories *kvdiff.Direc
 func (k *kvCommand) revertCommand() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use:               "revert <bucket> <key> <revision>",
-		Short:             "Restore the value that a key had at an earlier revision",
-		Long:              "Restores the value that a revision wrote. The revision must be in the key's history or in the retention window.",
+		Use:   "revert <bucket> <key> <revision>",
+		Short: "Restore the value that a key had at an earlier revision",
+		Long: `Restores the value that a revision wrote. The revision must be in the key's history or in the retention window.
+
+The key gets that revision's TTL again, counted from now, and returns to its lease. If that lease has ended, the revert
+is refused.`,
 		Example:           `  cleat kv revert CONFIG db.host 41`,
 		Args:              endingInRevision("<bucket> <key> <revision>"),
 		ValidArgsFunction: k.completeKey,
@@ -139,7 +142,7 @@ func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uin
 	if err != nil {
 		return err
 	}
-	var latest uint64
+	var latest *kvclient.Entry
 	history, err := r.history(ctx, b, key, false)
 	switch {
 	case errors.Is(err, jetstream.ErrKeyNotFound) && b.Retains(): // The key has expired, or was compacted away.
@@ -148,14 +151,11 @@ func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uin
 	case len(history) == 1 && !b.Retains():
 		return errors.New("cannot revert key in a bucket where history=1")
 	default:
-		latest = history[len(history)-1].Revision()
+		latest = history[len(history)-1].(*kvclient.Entry)
 	}
 	old, err := r.Get(ctx, b, key, revision)
 	if err != nil {
 		return kvclient.ExplainRevision(err, bucket, key, revision)
-	}
-	if old.TTL != "" && old.TTL != "never" {
-		note(fmt.Sprintf("warning: revision %d had a TTL of %s, which revert does not restore", revision, old.TTL))
 	}
 	if !force {
 		fmt.Fprintf(r.out, "Revision: %d\n\n%s\n\n", old.Revision(), r.excerpt(old, new(kvdiff.Directories)))
@@ -163,7 +163,7 @@ func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uin
 	if err := r.confirm(ctx, force, "Really revert to revision "+strconv.FormatUint(revision, 10), ""); err != nil {
 		return err
 	}
-	if _, err := store.Update(ctx, key, old.Value(), latest); err != nil {
+	if _, err := store.Revert(ctx, old, latest); err != nil {
 		return r.ExplainWrite(ctx, err, bucket, key)
 	}
 	return r.showHistory(ctx, b, key, false)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -64,7 +65,7 @@ func (r *clientRun) warnOfExtendedTTL(ctx context.Context, bucket string) {
 	}
 	switch cfg := b.WriteConfig(ctx); {
 	case cfg == nil:
-	case cfg.MaxAge > 0 && cfg.MaxAge < r.TTL:
+	case kvclient.RulesOf(cfg).Effect(kvclient.Lifetime{}, kvclient.Write{TTL: r.TTL}).Expiry == api.ExpiryBucketTTL:
 		origin, _ := kv.BucketName(cfg.Name)
 		fmt.Fprintf(cli.Stderr, "cleat: warning: the key expires after %s, not %s, because the bucket's TTL is shorter\n  to raise it for all keys: %s\n",
 			shortDuration(cfg.MaxAge), shortDuration(r.TTL), r.Target.Command("cleat", "kv", "edit", origin, "--ttl", shortDuration(r.TTL)))

@@ -44,6 +44,8 @@ func TestMain(m *testing.M) {
 //	promptly CODE program [arg...] exits, and require that the program ends within 15 seconds
 //	types FILE CODE program [arg...]       run a program at a terminal on which the file is typed, require its
 //	                               exit code; file screen then holds what the terminal showed
+//	register BUCKET KEY [NAME]     put a key on a connection with that name, which stays open
+//	register close                 close those connections
 //	follow start BUCKET program [arg...]   start a program and wait until it watches the bucket
 //	follow wait N                  wait until it wrote N lines
 //	follow until N                 wait until it wrote N lines, interrupt it, require exit code 130; file
@@ -59,6 +61,7 @@ func TestScripts(t *testing.T) {
 		Setup: func(env *testscript.Env) error {
 			env.Values[serverKey{}] = new(scriptServer)
 			env.Values[followKey{}] = new(follower)
+			env.Values[registerKey{}] = new([]*nats.Conn)
 			env.Setenv("XDG_CONFIG_HOME", filepath.Join(env.WorkDir, "config"))
 			env.Setenv("TZ", "UTC")
 			return nil
@@ -69,6 +72,7 @@ func TestScripts(t *testing.T) {
 			"promptly": cmdPromptly,
 			"types":    cmdTypes,
 			"follow":   cmdFollow,
+			"register": cmdRegister,
 		},
 	})
 }
@@ -208,6 +212,27 @@ func requireCode(ts *testscript.TestScript, err error, want string) {
 	if strconv.Itoa(code) != want {
 		ts.Fatalf("exit code %d, want %s\n%s", code, want, ts.ReadFile("stderr"))
 	}
+}
+
+type registerKey struct{}
+
+func cmdRegister(ts *testscript.TestScript, neg bool, args []string) {
+	open := ts.Value(registerKey{}).(*[]*nats.Conn)
+	if len(args) == 1 && args[0] == "close" {
+		for _, nc := range *open {
+			nc.Close()
+		}
+		return
+	}
+	if neg || len(args) < 2 {
+		ts.Fatalf("usage: register BUCKET KEY [NAME] | register close")
+	}
+	nc, err := nats.Connect(ts.Getenv("NATS_URL"), nats.Name(strings.Join(args[2:], " ")))
+	ts.Check(err)
+	ts.Defer(nc.Close)
+	*open = append(*open, nc)
+	_, err = nc.Request("$KV."+args[0]+"."+args[1], []byte("1"), 20*time.Second)
+	ts.Check(err)
 }
 
 type followKey struct{}

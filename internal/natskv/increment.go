@@ -23,8 +23,21 @@ var errNotSent = &Kind{ClassUnavailable, "the write was not sent"}
 
 // Counters increments the keys of a bucket. It is safe for concurrent use.
 type Counters struct {
+	MayAdopt AdoptionCheck
+
 	bucket *Bucket
 	route  atomic.Pointer[rewriteRoute]
+}
+
+// AdoptionCheck is called before a fallback moves an ephemeral key to this connection, and prevents that with an error.
+// nil permits it.
+type AdoptionCheck func(ctx context.Context, b *Bucket, owned *Entry) error
+
+func (check AdoptionCheck) before(ctx context.Context, b *Bucket, prior *Entry) error {
+	if check == nil || !prior.Exists() || prior.Header.Get(api.HeaderSession) == "" {
+		return nil
+	}
+	return check(ctx, b, prior)
 }
 
 // rewriteRoute says where and how increments, or touches, are sent.
@@ -74,7 +87,7 @@ func (c *Counters) Increment(ctx context.Context, key string, q api.IncrementReq
 		}
 		r.native = false
 	}
-	counted, err := r.origin.incrementBySwap(ctx, key, &q)
+	counted, err := r.origin.incrementBySwap(ctx, key, &q, c.MayAdopt)
 	if err == nil { // A key that the user may not write says nothing about the others.
 		c.route.Store(&r)
 	}

@@ -24,7 +24,7 @@ const swapPauseMin, swapPauseSteps = 2 * time.Millisecond, 8
 var errContended = &Kind{ClassBusy, "other writers kept changing the key, so nothing was written"}
 
 // incrementBySwap repeats a write only after a refusal, and for no longer than the API's timeout.
-func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.IncrementRequest) (Counted, error) {
+func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.IncrementRequest, mayAdopt AdoptionCheck) (Counted, error) {
 	if refused := ConfigOf(&b.Info.Config).CheckRewrite(api.ErrIncrementInvalid); refused != nil {
 		return Counted{}, replyOf(refused)
 	}
@@ -37,6 +37,9 @@ func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.Increme
 		value, err := b.sum(ctx, prior, q.By())
 		if err != nil {
 			return Counted{}, notSent(err)
+		}
+		if err := mayAdopt.before(ctx, b, prior); err != nil {
+			return Counted{}, err
 		}
 		put := &Entry{Key: key, Value: strconv.AppendInt(nil, value, 10), Header: b.counterHeader(prior, q, ended)}
 		lease := put.Header.Get(api.HeaderLease)

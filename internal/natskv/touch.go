@@ -14,6 +14,8 @@ import (
 
 // Touches restarts the TTLs of a bucket's keys. It is safe for concurrent use.
 type Touches struct {
+	MayAdopt AdoptionCheck
+
 	bucket *Bucket
 	route  atomic.Pointer[rewriteRoute]
 }
@@ -62,7 +64,7 @@ func (t *Touches) Touch(ctx context.Context, key string, q api.TouchRequest) (To
 		}
 		r.native = false
 	}
-	touched, err := t.bucket.touchBySwap(ctx, key, &q)
+	touched, err := t.bucket.touchBySwap(ctx, key, &q, t.MayAdopt)
 	if err == nil { // A key that the user may not write says nothing about the others.
 		t.route.Store(&r)
 	}

@@ -17,9 +17,9 @@ import (
 // internal/stream/touch.go, except that it always stores a revision.
 
 // touchBySwap starts over with the newer value after a conflict, for no longer than the API's timeout.
-func (b *Bucket) touchBySwap(ctx context.Context, key string, q *api.TouchRequest) (Touched, error) {
+func (b *Bucket) touchBySwap(ctx context.Context, key string, q *api.TouchRequest, mayAdopt AdoptionCheck) (Touched, error) {
 	for attempt, until := 0, time.Now().Add(b.js.Timeout()); ; attempt++ {
-		touched, err := b.swapOnce(ctx, key, q)
+		touched, err := b.swapOnce(ctx, key, q, mayAdopt)
 		if !WrongRevision(err) {
 			return touched, err
 		}
@@ -29,7 +29,7 @@ func (b *Bucket) touchBySwap(ctx context.Context, key string, q *api.TouchReques
 	}
 }
 
-func (b *Bucket) swapOnce(ctx context.Context, key string, q *api.TouchRequest) (Touched, error) {
+func (b *Bucket) swapOnce(ctx context.Context, key string, q *api.TouchRequest, mayAdopt AdoptionCheck) (Touched, error) {
 	e, err := b.Last(ctx, key)
 	if err != nil {
 		return Touched{}, notSent(err)
@@ -46,7 +46,7 @@ func (b *Bucket) swapOnce(ctx context.Context, key string, q *api.TouchRequest) 
 		return Touched{}, replyOf(api.ErrIncrementOfLock)
 	}
 	touched := Touched{Entry: e, Remaining: api.Remaining{Expiry: api.ExpiryUnknown}}
-	owned := e.Header.Get(api.HeaderSession) != ""
+	prior, owned := *e, e.Header.Get(api.HeaderSession) != ""
 	e.Header = TouchedHeader(e.Header)
 	if q.TTL != 0 {
 		e.Header.Set(header.TTL, q.TTL.String())
@@ -63,6 +63,9 @@ func (b *Bucket) swapOnce(ctx context.Context, key string, q *api.TouchRequest) 
 			touched.NoTTL = true
 			return touched, nil
 		}
+	}
+	if err := mayAdopt.before(ctx, b, &prior); err != nil {
+		return Touched{}, err
 	}
 	revision, err := b.Write(ctx, e, &e.Revision)
 	if e.Header.Get(api.HeaderLease) != "" && ConflictsAt(err, e.Revision) { // This is how the server protects the locks that it keeps.

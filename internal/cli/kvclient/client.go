@@ -20,7 +20,7 @@ type Client struct {
 	*cli.Session
 	Lease   string        // the id of the lease that Writable attaches keys to, or ""
 	Message string        // the reason that writes carry; see Writable
-	TTL     time.Duration // of the keys that Writable writes, or 0
+	TTL     time.Duration // of the keys that Writable writes, NeverExpires or 0
 
 	Warn func(text string) // receives the warnings about writes; may be nil
 }

@@ -58,6 +58,10 @@ func (c Client) NewImport(ctx context.Context, bucket, scope string, entries map
 	if err := p.checkInterrupted(entries, wanted); err != nil {
 		return nil, err
 	}
+	rules, _ := w.rules(ctx)
+	if err := c.refuseTakeovers(ctx, w.bucket, rules, p.puts(p.Changes)); err != nil {
+		return nil, err
+	}
 	equal, size := maps.Clone(wanted), 0
 	for _, change := range p.Changes {
 		delete(equal, change.Key)
@@ -96,20 +100,30 @@ func (p *Import) Apply(ctx context.Context) (results []ChangeResult, err error) 
 	if err != nil {
 		return results, err
 	}
-	c := p.writer.client
-	var puts []overwrite
+	var stored []Change
 	for i, change := range p.Changes {
-		if results[i].Err != nil || change.After == nil {
+		if results[i].Err == nil {
+			stored = append(stored, change)
+		}
+	}
+	p.writer.client.warnOfLifetimes(ctx, p.writer.bucket, p.puts(stored))
+	return results, nil
+}
+
+// puts returns the changes that store a value.
+func (p *Import) puts(changes []Change) (puts []overwrite) {
+	h := p.writer.client.header()
+	for _, change := range changes {
+		if change.After == nil {
 			continue
 		}
 		prior := natskv.Entry{Key: change.Key}
 		if e, ok := change.Before.(*Entry); ok {
 			prior = e.entry
 		}
-		puts = append(puts, overwrite{prior, c.header()})
+		puts = append(puts, overwrite{prior, h})
 	}
-	c.warnOfLifetimes(ctx, p.writer.bucket, puts)
-	return results, nil
+	return puts
 }
 
 func (p *Import) applyAll(ctx context.Context) ([]ChangeResult, error) {

@@ -17,9 +17,11 @@ func (w *Writer) Increment(ctx context.Context, key string, amount int64) (natsk
 	put := []overwrite{{natskv.Entry{Key: key}, c.header()}}
 	ephemeral := w.bucket.Info.Config.Metadata[api.MetadataEphemeral] != ""
 	if ephemeral && kv.ValidKey(key) {
-		w.readPriors(ctx, put)
+		_ = w.readPriors(ctx, put) // A failure costs only the warning.
 	}
-	counted, err := natskv.NewCounters(w.bucket).Increment(ctx, key, api.IncrementRequest{Amount: &amount, TTL: c.TTL, Message: c.Message})
+	counters := natskv.NewCounters(w.bucket)
+	counters.MayAdopt = c.checkAbandoned
+	counted, err := counters.Increment(ctx, key, api.IncrementRequest{Amount: &amount, TTL: c.TTL, Message: c.Message})
 	switch {
 	case counted.Adopted && c.Warn != nil:
 		c.Warn("key " + key + " no longer belongs to the connection that wrote it, because the increment fell back to a put")
@@ -43,7 +45,7 @@ func (c Client) ExplainIncrement(ctx context.Context, err error, bucket, key str
 		return refused(api.ErrIncrementOverflow, showValue)
 	case natskv.HasCode(err, api.ErrIncrementOfLock.ErrCode):
 		return refused(api.ErrIncrementOfLock, "give the counter a key of its own")
-	case !natskv.NoEffect(err):
+	case !natskv.NoEffect(err) && cli.ExitCode(err) != cli.ExitConflict:
 		return cli.WithHints(explained, "running it again may count twice; "+showValue)
 	}
 	return explained

@@ -4,21 +4,18 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // A put replaces a key's lease, session and TTL along with its value. The commands warn when that was not asked for.
 
 const (
-	priorShare          = 2 // divides the timeout for the reads before a write, whose failure costs only the warning
+	priorShare          = 2 // divides the timeout for the reads before a write
 	lifetimeWarningsMax = 10
 )
 
@@ -28,24 +25,50 @@ type overwrite struct {
 	header nats.Header
 }
 
+func (o *overwrite) effect(rules LifetimeRules) Effect {
+	requested := lifetimeIn(o.header)
+	return rules.Effect(lifetimeOf(&o.prior), Write{Key: o.prior.Key, TTL: requested.TTL, Lease: requested.Lease})
+}
+
+// rules returns the rules for the writer's puts. They are unknown, and zero, if the origin of a mirror does not answer.
+func (w *Writer) rules(ctx context.Context) (_ LifetimeRules, known bool) {
+	cfg := w.bucket.WriteConfig(ctx)
+	if cfg == nil {
+		return LifetimeRules{}, false
+	}
+	return RulesOf(cfg), true
+}
+
+// checkPriors reads the entries that puts are about to replace, and refuses to take over an ephemeral key.
+func (w *Writer) checkPriors(ctx context.Context, rules LifetimeRules, puts []overwrite) error {
+	err := w.readPriors(ctx, puts)
+	ephemeral := slices.ContainsFunc(puts, func(o overwrite) bool { return rules.isEphemeral(o.prior.Key) })
+	if err != nil && ephemeral && !natskv.Denied(err) { // For other keys, the failure costs only a warning.
+		return &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("nothing was written: cannot read who owns the ephemeral keys: %w", err)}
+	}
+	return w.client.refuseTakeovers(ctx, w.bucket, rules, puts)
+}
+
 // readPriors fills in the entries that puts are about to replace. It reads only keys that the server has reported as
 // gettable, so that a write-only user causes no permission violation. It stops at the first error.
-func (w *Writer) readPriors(ctx context.Context, puts []overwrite) {
+func (w *Writer) readPriors(ctx context.Context, puts []overwrite) error {
 	c, b := w.client, w.bucket
 	if c.Warn == nil || len(puts) == 0 || w.gettable == "" {
-		return
+		return nil
 	}
 	gettable := w.gettable.Matcher()
 	c.Tolerate(".GET." + b.Info.Config.Name) // Otherwise a write that times out would be reported as denied.
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout/priorShare)
 	defer cancel()
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
 	read := func(puts []overwrite) {
 		for i := 0; i < len(puts) && ctx.Err() == nil; i++ {
 			if !gettable(b.ReadSubject(puts[i].prior.Key)) {
 				continue
 			}
 			if e, err := b.Last(ctx, puts[i].prior.Key); err != nil {
-				cancel()
+				fail(err)
 			} else {
 				puts[i].prior = *e
 			}
@@ -57,6 +80,7 @@ func (w *Writer) readPriors(ctx context.Context, puts []overwrite) {
 		readers.Go(func() { read(share) })
 	}
 	readers.Wait()
+	return context.Cause(ctx)
 }
 
 // warnOfLifetimes warns of the stored puts that have changed who owns their key or how long it lives.
@@ -68,9 +92,9 @@ func (c Client) warnOfLifetimes(ctx context.Context, b *natskv.Bucket, puts []ov
 	if origin == nil {
 		return
 	}
-	cfg, warnings := &api.StreamConfig{Metadata: origin.Metadata}, 0
+	rules, warnings := RulesOf(origin), 0
 	for i := range puts {
-		if change := puts[i].lifetimeChange(cfg); change != "" {
+		if change := puts[i].lifetimeChange(rules); change != "" {
 			warnings++
 			if warnings <= lifetimeWarningsMax {
 				c.Warn("key " + puts[i].prior.Key + " " + change)
@@ -99,26 +123,19 @@ func (w *Writer) WarnOfZeroTTL(ctx context.Context, key string) {
 }
 
 // lifetimeChange describes the put's side effect on its key, or returns "".
-func (o *overwrite) lifetimeChange(cfg *api.StreamConfig) string {
-	var was nats.Header
-	if o.prior.Exists() {
-		was = o.prior.Header
-	}
-	lease, oldLease, oldTTL := o.header.Get(api.HeaderLease), was.Get(api.HeaderLease), was.Get(header.TTL)
+func (o *overwrite) lifetimeChange(rules LifetimeRules) string {
+	was, is := lifetimeOf(&o.prior), o.effect(rules)
 	switch {
-	case lease == "" && slices.ContainsFunc(cfg.EphemeralFilters(), func(f string) bool { return subject.Match(f, o.prior.Key) }):
-		return fmt.Sprintf("is ephemeral and now belongs to this command's connection, so it will be deleted %v after the command ends", cfg.SessionTTL())
-	case was.Get(api.HeaderSession) != "":
+	case is.Session != "":
+		return fmt.Sprintf("is ephemeral and now belongs to this command's connection, so it will be deleted %v after the command ends", rules.sessionTTL)
+	case was.Session != "":
 		return "no longer belongs to the connection that wrote it, and will outlive it"
-	case oldLease != "" && lease == "":
-		return fmt.Sprintf("no longer belongs to lease %s, and will outlive it; to keep a key attached, put it with --lease %[1]s", oldLease)
-	case oldLease != "" && lease != oldLease:
-		return fmt.Sprintf("has moved from lease %s to lease %s", oldLease, lease)
-	case oldTTL != "" && oldTTL != "never" && o.header.Get(header.TTL) == "" && !cfg.KeepsTTL():
-		if strings.Trim(oldTTL, "0123456789") == "" { // A bare number is in seconds.
-			oldTTL += "s"
-		}
-		return fmt.Sprintf("no longer has its TTL of %s; to keep a TTL, put the key with --ttl, or give the bucket --keep-ttl", oldTTL)
+	case was.Lease != "" && is.Lease == "":
+		return fmt.Sprintf("no longer belongs to lease %s, and will outlive it; to keep a key attached, put it with --lease %[1]s", was.Lease)
+	case was.Lease != "" && is.Lease != was.Lease:
+		return fmt.Sprintf("has moved from lease %s to lease %s", was.Lease, is.Lease)
+	case was.TTL > 0 && is.TTL == 0:
+		return fmt.Sprintf("no longer has its TTL of %v; to keep a TTL, put the key with --ttl, or give the bucket --keep-ttl", was.TTL)
 	}
 	return ""
 }

@@ -3,16 +3,13 @@ package kvclient
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
 
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/natskv"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // A promotion gives each moved key a fixed deadline, also if that came from the bucket's TTL. A longer TTL reaches such
@@ -97,8 +94,7 @@ func (c Client) touchMoved(ctx context.Context, b *natskv.Bucket, moved *natskv.
 	if locked, err := b.ClaimsLock(ctx, e); err != nil || locked {
 		return false, err
 	}
-	ephemeral := (&api.StreamConfig{Metadata: b.Info.Config.Metadata}).EphemeralFilters()
-	if slices.ContainsFunc(ephemeral, func(filter string) bool { return subject.Match(filter, e.Key) }) {
+	if RulesOf(&b.Info.Config).isEphemeral(e.Key) {
 		c.Warn("key " + e.Key + " keeps its deadline, because it is ephemeral and would end with this command")
 		return false, nil
 	}

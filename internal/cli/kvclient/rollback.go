@@ -17,7 +17,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Rollback is the plan that returns keys to an earlier state.
@@ -176,9 +175,7 @@ func (c Past) planWhole(ctx context.Context, b *natskv.Bucket, filter string, th
 
 // plan computes the changes.
 func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Rollback {
-	// In a bucket with the keep_ttl setting, a write without a TTL inherits the TTL of the value that it replaces.
-	inherits := cfg.Metadata[api.MetadataKeepTTL] == "true"
-	ephemeral := (&api.StreamConfig{Metadata: cfg.Metadata}).EphemeralFilters()
+	rules := RulesOf(cfg)
 	pairs := make(map[string][2]*api.PastEntry, len(now))
 	for side, entries := range [][]api.PastEntry{then, now} {
 		for i := range entries {
@@ -202,7 +199,7 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 			skip("leased")
 		case had && was.Expired:
 			skip("expired")
-		case had && slices.ContainsFunc(ephemeral, func(filter string) bool { return subject.Match(filter, key) }):
+		case had && rules.isEphemeral(key):
 			skip("ephemeral") // The restored key would end with this connection.
 		default:
 			change := Change{Key: key}
@@ -211,12 +208,17 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 			}
 			if had {
 				change.After = append([]byte{}, was.Value...)
-				if was.TTL != 0 {
+				var current Lifetime
+				if has {
+					current.TTL = is.TTL
+				}
+				switch shed := rules.ttlToShed(current); {
+				case was.TTL != 0:
 					plan.ttls[key] = was.TTL
-				} else if inherits && has && is.TTL != 0 && cfg.MaxAge > 0 {
+				case shed > 0:
 					plan.renewed[key] = true
-				} else if inherits && has && is.TTL > 0 {
-					plan.ttls[key] = -1
+				case shed == NeverExpires:
+					plan.ttls[key] = shed
 				}
 			}
 			plan.Changes = append(plan.Changes, change)

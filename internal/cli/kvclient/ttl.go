@@ -64,7 +64,9 @@ func (c Client) Touch(ctx context.Context, bucket, key string) (uint64, error) {
 		return 0, err
 	}
 	c.Tolerate(api.TouchSubject)
-	touched, err := natskv.NewTouches(b).Touch(ctx, key, api.TouchRequest{TTL: c.TTL, NoValue: true})
+	touches := natskv.NewTouches(b)
+	touches.MayAdopt = c.checkAbandoned
+	touched, err := touches.Touch(ctx, key, api.TouchRequest{TTL: c.TTL, NoValue: true})
 	switch {
 	case natskv.HasCode(err, api.ErrIncrementOfLock.ErrCode):
 		return 0, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s belongs to a lock, which only its holder renews", bucket, key)}

@@ -45,7 +45,9 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 			values[op.Key] = op.Value
 		}
 	}
-	store.readPriors(ctx, puts)
+	if err := store.checkPriors(ctx, RulesOf(&b.Info.Config), puts); err != nil {
+		return nil, err
+	}
 	revision, err := b.Commit(ctx, ops)
 	if errors.Is(err, natskv.ErrCheckDenied) {
 		revision, err = b.CommitWithCarriedChecks(ctx, ops)

@@ -47,6 +47,8 @@ func (c Client) header() nats.Header {
 	h := nats.Header{}
 	if c.TTL > 0 {
 		h.Set(jetstream.MsgTTLHeader, c.TTL.String())
+	} else if c.TTL == NeverExpires {
+		h.Set(jetstream.MsgTTLHeader, "never")
 	}
 	if c.Lease != "" {
 		h.Set(api.HeaderLease, c.Lease)
@@ -110,7 +112,10 @@ func (w *Writer) write(ctx context.Context, e natskv.Entry, expected *uint64) (u
 	}
 	puts := []overwrite{{natskv.Entry{Key: e.Key}, w.client.header()}}
 	if expected == nil || *expected != 0 {
-		w.readPriors(ctx, puts)
+		rules, _ := w.rules(ctx)
+		if err := w.checkPriors(ctx, rules, puts); err != nil {
+			return 0, err
+		}
 	}
 	revision, err := w.send(ctx, e, expected)
 	if err == nil {
