@@ -79,7 +79,8 @@ type LifetimeRules struct {
 // RulesOf returns the rules of the bucket that takes the writes, which for a mirror is its origin.
 func RulesOf(cfg *jetstream.StreamConfig) LifetimeRules {
 	settings := &api.StreamConfig{Metadata: cfg.Metadata}
-	return LifetimeRules{cfg.MaxAge, cfg.AllowMsgTTL, settings.KeepsTTL(), settings.EphemeralFilters(), settings.SessionTTL()}
+	keyTTLs := cfg.AllowMsgTTL || settings.KeepsTTL() // The server enables them for that setting.
+	return LifetimeRules{cfg.MaxAge, keyTTLs, settings.KeepsTTL(), settings.EphemeralFilters(), settings.SessionTTL()}
 }
 
 func (r LifetimeRules) isEphemeral(key string) bool {
