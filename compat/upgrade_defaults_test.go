@@ -104,14 +104,13 @@ func upgradeDeclaredBuckets(t *testing.T, config string) {
 	}
 
 	start(servers[0], "old")
-	hadDefaults := formatOf(servers[0].Connect(t)) >= meta.FormatDefaults
 	for _, s := range servers {
 		must(t, s.Stop())
 		s.Command = append(strings.Fields(*upgradeTo), "--hold-format")
 		must(t, s.Start())
 		start(s, "old", "held")
 	}
-	expectDefaults("held", hadDefaults)
+	expectDefaults("held", true)
 	_, err := servers[0].Connect(t, nats.UserInfo("sys", "pw")).Request("$JS.API.CLEAT.UPGRADE.FINALIZE", nil, wait)
 	must(t, err)
 	(&rollbackWork{t: t, servers: servers}).expectFormat(meta.Format)

@@ -26,7 +26,7 @@ type Requester struct {
 
 // copier returns the user to record for the new origins of a configuration.
 func (c *Cluster) copier(by Requester, cfg *api.StreamConfig) api.Copier {
-	if len(cfg.Origins()) == 0 || !c.Understands(meta.FormatDefaults) {
+	if len(cfg.Origins()) == 0 {
 		return api.Copier{}
 	}
 	return by.Copier

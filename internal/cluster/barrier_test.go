@@ -210,7 +210,7 @@ func (c *oldCluster) wantServing(value string, format int, servers ...int) {
 }
 
 func TestBarrierRaisesAbsentServersNoHigherThanFormatMin(t *testing.T) {
-	for _, format := range []int{0, 6, 16} {
+	for _, format := range []int{0, 6, 17} {
 		runInBubble(t, fmt.Sprint("format ", format), func(t *testing.T) {
 			c := newOldCluster(t, 3, format, 1)
 			c.start(0)
@@ -244,11 +244,11 @@ func TestBarrierRaisesAbsentServersNoHigherThanFormatMin(t *testing.T) {
 func TestServerAmongOldBuildsStopsWithoutWriting(t *testing.T) {
 	for _, upgraded := range []int{1, 2} {
 		runInBubble(t, fmt.Sprint(upgraded, " upgraded"), func(t *testing.T) {
-			c := newOldCluster(t, 3, 16, 1)
+			c := newOldCluster(t, 3, 17, 1)
 			var writes []func() []string
 			for i := 2; i >= 0; i-- {
 				if i >= upgraded {
-					c.startBuild(i, 16)
+					c.startBuild(i, 17)
 					continue
 				}
 				writes = append(writes, watchWrites(c.disk(i)))
@@ -256,7 +256,7 @@ func TestServerAmongOldBuildsStopsWithoutWriting(t *testing.T) {
 			}
 			eventually(t, "the upgraded servers stop", func() bool { return len(c.failed) == upgraded })
 			for i := range upgraded {
-				if err := <-c.failed; !strings.Contains(err.Error(), "stop all servers and upgrade them together, or upgrade to 0.12 first") {
+				if err := <-c.failed; !strings.Contains(err.Error(), "stop all servers and upgrade them together, or upgrade to 0.13 first") {
 					t.Error(err)
 				}
 				c.check(c.servers[i].Close())
@@ -273,8 +273,8 @@ func TestServerAmongOldBuildsStopsWithoutWriting(t *testing.T) {
 // Without routes, an empty server would take the refused members for absent, and bootstrap a second cluster.
 func TestEmptySeedAmongOldBuildsStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newOldCluster(t, 3, 16, 1)
-		c.startBuild(1, 16)
+		c := newOldCluster(t, 3, 17, 1)
+		c.startBuild(1, 17)
 		start(t, Options{Name: "n0", Route: c.route(c.routes[0], c.routes[0]), OnFatal: func(err error) { c.failed <- err }})
 		time.Sleep(4 * time.Second)
 		if len(c.failed) == 0 {
@@ -285,7 +285,7 @@ func TestEmptySeedAmongOldBuildsStops(t *testing.T) {
 
 func TestHoldFormatBelowFormatMin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newOldCluster(t, 3, 16, 1)
+		c := newOldCluster(t, 3, 17, 1)
 		for _, route := range []*Route{c.route(c.routes[0], c.routes...), nil} {
 			writes := watchWrites(c.disk(0))
 			err := New(Options{FS: c.fs[0], Dir: "data", Route: route, HoldFormat: true, Logger: logger(t)}).Start()
@@ -299,7 +299,7 @@ func TestHoldFormatBelowFormatMin(t *testing.T) {
 		c.start(0)
 		c.start(1)
 		time.Sleep(time.Minute)
-		c.wantWaiting(0, `server "n2" holds format 16`)
+		c.wantWaiting(0, `server "n2" holds format 17`)
 		c.check(b.transport.Close())
 		c.wantServing("old", meta.FormatMin, 0, 1)
 	})
@@ -308,7 +308,7 @@ func TestHoldFormatBelowFormatMin(t *testing.T) {
 // A peer of the previous release would keep replicating to an old build.
 func TestBarrierWaitsForMemberThatOnlyPeersReach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newOldCluster(t, 5, 16, 1)
+		c := newOldCluster(t, 5, 17, 1)
 		b := c.startBuild(3, meta.FormatMin)
 		for i := range 3 {
 			c.start(i)
@@ -328,7 +328,7 @@ func TestBarrierWaitsForMemberThatOnlyPeersReach(t *testing.T) {
 
 func TestBarrierWaitsUntilTheMarkIsWritten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newOldCluster(t, 3, 16, 1)
+		c := newOldCluster(t, 3, 17, 1)
 		c.disk(0).SetHook(func(op simfs.Op) error {
 			if op.Writes() && strings.Contains(op.Path, host.IdentityFile) {
 				return syscall.ENOSPC
@@ -387,7 +387,7 @@ func TestBarrierUnderFaults(t *testing.T) {
 					c.check(err)
 					switch choice := random.IntN(6); {
 					case choice == 0 && id.Format < meta.FormatMin:
-						b := c.startBuild(i, 16)
+						b := c.startBuild(i, 17)
 						stops = append(stops, func() {
 							if b.connected.Load() {
 								t.Error("an old build was accepted")

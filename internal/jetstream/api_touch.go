@@ -2,7 +2,6 @@ package jetstream
 
 import (
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -12,10 +11,6 @@ type touchCall struct{ rewriteCall }
 
 func (c touchCall) serve() {
 	var req api.TouchRequest
-	if !c.svc.cluster.Understands(meta.FormatTouch) {
-		c.refuse(api.ErrTouchHeld)
-		return
-	}
 	if !api.EmptyRequest(c.body) && !c.decode(&req) || !c.valid(api.ErrTouchInvalid, kv.CheckTouch(c.key(), &req)) {
 		return
 	}

@@ -73,7 +73,7 @@ type Configure struct {
 	// as a copy it follows its origin's size verdicts.
 	Exact bool `json:"exact,omitempty"`
 
-	// ShortTTLs is set for a bucket from meta.FormatDefaults on, and then stays set. It honors a TTL below its marker TTL.
+	// ShortTTLs is set for a bucket from format 18 on, and then stays set. It honors a TTL below its marker TTL.
 	ShortTTLs bool `json:"short_ttls,omitempty"`
 
 	// Lifetimes is set only by the state machine, like AgedOut.

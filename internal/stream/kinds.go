@@ -145,7 +145,7 @@ const (
 	// | bytes uvarint |.
 	KindStepBytes Kind = 101
 
-	// KindShortTTLs sets Configure.ShortTTLs, for a bucket that was last configured before meta.FormatDefaults.
+	// KindShortTTLs sets Configure.ShortTTLs, for a bucket that was last configured before format 18.
 	KindShortTTLs Kind = 108
 
 	// KindTouch stores a key's value again, to restart its TTL. It is encoded like KindPublish, with | flags 1 | as data.

@@ -1,7 +1,7 @@
 package stream
 
 // nats-server extends a TTL to the marker TTL in a stream with history, because an older message could outlast the marker. In
-// a bucket, the marker of an expiry removes the key's history, so from meta.FormatDefaults on the TTL is honored (ADR 53).
+// a bucket, the marker of an expiry removes the key's history, so from format 18 on the TTL is honored (ADR 53).
 
 // HonorsShortTTLs returns api.StreamInfo.ShortTTLs. Any goroutine may call it.
 func (s *Stream) HonorsShortTTLs() bool {

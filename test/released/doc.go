@@ -15,5 +15,5 @@
 // The test replays the answers, so it needs neither git nor a released binary, and extending the maker does not outdate
 // an archive. To add the archives of a release, on Linux:
 //
-//	go test ./test/released -make 0.12
+//	go test ./test/released -make 0.13
 package released

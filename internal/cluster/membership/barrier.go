@@ -33,7 +33,7 @@ const stragglerWait = 2 * time.Second
 
 // ErrHeldTooLow refuses --hold-format for data whose format this build cannot keep.
 var ErrHeldTooLow = fmt.Errorf("--hold-format cannot hold a format below %d; "+
-	`run version 0.12 and finalize the upgrade there first ("cleat cluster upgrade finalize"), `+
+	`run version 0.13 and finalize the upgrade there first ("cleat cluster upgrade finalize"), `+
 	"or copy the stopped data directories and start every server without --hold-format and CLEAT_HOLD_FORMAT", meta.FormatMin)
 
 // Passed reports whether the data directory is marked with meta.FormatMin or a later format.
@@ -70,8 +70,8 @@ func (b *Barrier) refuse(server uint64, name string, g *peers.Greeting) error {
 	if b.Passed() {
 		return downgradeError(g.Format(), id.Format)
 	}
-	err := fmt.Errorf("server %q runs a version before 0.11 (format %d), which has no rolling upgrade to format %d; "+
-		"stop all servers and upgrade them together, or upgrade to 0.12 first", name, g.Format(), meta.Format)
+	err := fmt.Errorf("server %q runs a version before 0.13 (format %d), which has no rolling upgrade to format %d; "+
+		"stop all servers and upgrade them together, or upgrade to 0.13 first", name, g.Format(), meta.Format)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !id.Blank() && g.Cluster == id.Cluster {
@@ -102,7 +102,7 @@ func (b *Barrier) AwaitMajority(members []*meta.Server, voters int) error {
 		case !slices.ContainsFunc(members, absent), time.Since(lacked) >= stragglerWait:
 			return nil
 		}
-		if !b.wait("a majority of the servers must run version 0.11 or later; start the others") {
+		if !b.wait("a majority of the servers must run version 0.13 or later; start the others") {
 			return b.host.Ctx.Err()
 		}
 	}
@@ -156,7 +156,7 @@ func (b *Barrier) raiseRecords(newCluster bool) error {
 		case !newCluster && b.holds(s.ID):
 			return fmt.Errorf("server %q holds format %d: %w", s.Name, m.Recorded(), ErrHeldTooLow)
 		case !b.peers.IsUp(s.ID) && ro.answers(s.ID): // A peer of the previous release accepts old builds.
-			return fmt.Errorf("server %q is connected to other servers but not to this one, and may run a version before 0.11; stop it or upgrade it", s.Name)
+			return fmt.Errorf("server %q is connected to other servers but not to this one, and may run a version before 0.13; stop it or upgrade it", s.Name)
 		}
 	}
 	if ro.wait(func(done func(error)) { ro.raiseFormats(m.Servers(), meta.FormatMin, done) }) != nil || m.Floor() < meta.FormatMin {

@@ -46,7 +46,7 @@ type CreateStream struct {
 	Seed uint64 `json:"seed,omitempty"`
 	// Replaces is the group of a stream of the same name that is deleted if this one is created.
 	Replaces uint64 `json:"replaces,omitempty"`
-	// Copier is recorded for the stream's origins; see Stream.Copiers. It needs FormatDefaults.
+	// Copier is recorded for the stream's origins; see Stream.Copiers.
 	Copier api.Copier `json:"copier,omitzero"`
 }
 
@@ -75,7 +75,7 @@ type UpdateStream struct {
 	// Editor is who asked for the update, as an encoded api.Writer.
 	Editor string `json:"editor,omitempty"`
 
-	// Copier is recorded for the origins that the update adds; see Stream.Copiers. It needs FormatDefaults.
+	// Copier is recorded for the origins that the update adds; see Stream.Copiers.
 	Copier api.Copier `json:"copier,omitzero"`
 }
 
