@@ -14,9 +14,6 @@ import (
 // No subject has a space in it, so code that keeps an address, or hands it on, need not know that it is one: Publish,
 // Deliver and Interest take it as they take a subject.
 
-// KnowsAddresses is announced in the handshake, because the previous release tests it before it sends addresses.
-const KnowsAddresses = "addresses"
-
 // Reach says who gets what is sent to an address.
 type Reach string
 

@@ -221,7 +221,6 @@ func (c *Cluster) FindStream(account, name string, done func(*Stream, error)) {
 func (c *Cluster) ServeRequests(serve forward.Handler) *forward.Requests {
 	r := forward.NewRequests(c.router, serve)
 	r.Log = c.opts.Logger
-	c.Tell(forward.PassesOn, true)
 	c.WatchPeers(func(uint64, string, bool) { r.Kick() })
 	return r
 }

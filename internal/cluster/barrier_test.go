@@ -139,7 +139,7 @@ func (c *oldCluster) startBuild(i, format int) *otherBuild {
 }
 
 func (c *oldCluster) startGreeting(i int, g peers.Greeting) *otherBuild {
-	g.Cluster, g.Route, g.MetaFormat = c.ids[i].Cluster, c.routes[i], meta.FormatBase
+	g.Cluster, g.Route = c.ids[i].Cluster, c.routes[i]
 	b, p := &otherBuild{greeting: g}, c.plug(i)
 	var err error
 	b.transport, err = peer.Listen(peer.Options{

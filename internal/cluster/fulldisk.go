@@ -13,9 +13,6 @@ import (
 )
 
 const (
-	// reportsFullDisk is the handshake capability of servers that accept peer.KindDiskFull.
-	reportsFullDisk = "reports_full_disk"
-
 	// shedEvery is how long the disk must be full before leadership is transferred, and the interval between attempts.
 	shedEvery = 300 * time.Millisecond
 	// fullReportTTL is how long a peer's report of a full disk is valid. The peer repeats it on every tick.
@@ -36,7 +33,6 @@ type fullDisks struct {
 
 func newFullDisks(p *peers.Peers) *fullDisks {
 	f := &fullDisks{reported: make(map[uint64]time.Time)}
-	p.Tell(reportsFullDisk, true)
 	p.Handle(peer.KindDiskFull, func(from uint64, _ []byte) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
-	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -47,18 +45,6 @@ func testJoinKeepsTheFormat(t *testing.T) {
 	}
 }
 
-// Format 5 servers record formats, redirect plans and compare the meta group only if every peer's handshake says exactly
-// 5.
-func TestGreetingSuitsFormat5(t *testing.T) {
-	var g peers.Greeting
-	if err := json.Unmarshal(peerHandler{New(Options{Route: &Route{}})}.Hello(), &g); err != nil {
-		t.Fatal(err)
-	}
-	if g.MetaFormat != 5 || g.MetaLatest != meta.Format {
-		t.Errorf("it greets with %d, and is taken for %d", g.MetaFormat, g.MetaLatest)
-	}
-}
-
 // A server loses its disk twice, and the request of its last incarnation overtakes that of the previous one.
 func TestOvertakenJoinDisplacesNobody(t *testing.T) {
 	for name, gap := range map[string]time.Duration{"both wait for one read": 0, "after the successor has joined": time.Second} {
@@ -70,7 +56,7 @@ func TestOvertakenJoinDisplacesNobody(t *testing.T) {
 			time.Sleep(5 * time.Second) // It may have led.
 			const last, between = 7, 8
 			for _, id := range []uint64{last, between} {
-				greetAs(t, via, id, fmt.Sprint("greeting", id), fmt.Sprintf(`{"meta_format": %d, "meta_latest": %d}`, meta.FormatBase, meta.Format))
+				greetAs(t, via, id, fmt.Sprint("greeting", id), fmt.Sprintf(`{"meta_latest": %d}`, meta.Format))
 				requestJoin(t, via, id, fmt.Sprintf(`{"server": {"id": %d, "name": "n2"}, "run": 1, "replaces": %d}`, id, first))
 				time.Sleep(gap)
 			}

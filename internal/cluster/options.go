@@ -111,9 +111,6 @@ type Options struct {
 	// SweepSpeedup, if above 1, divides the times of sweeps, for simulations.
 	SweepSpeedup int
 
-	// TimeoutOnly is replica.Config.TimeoutOnly, for simulations.
-	TimeoutOnly bool
-
 	// ShardsPerAccount is the number of goroutines that run one account's replicas; 0 derives it from the CPUs.
 	ShardsPerAccount int
 

@@ -200,7 +200,7 @@ func (c *trio) decide(server int, d Decision) {
 // A server of an earlier version is told nothing that it does not know: it would close the connection.
 func TestStandingsAreForThoseWhoKnowThem(t *testing.T) {
 	c := New(Options{})
-	for server, g := range map[uint64]peers.Greeting{1: {Standings: true}, 2: {Compares: true}, 3: {Standings: true}} {
+	for server, g := range map[uint64]peers.Greeting{1: {Standings: true}, 2: {}, 3: {Standings: true}} {
 		c.AcceptPeer(peer.Hello{Server: server, Name: fmt.Sprint(server)}, g)
 		c.SetUp(server, server != 3)
 	}

@@ -14,7 +14,6 @@ import (
 )
 
 func newRouter(h *host.Host, p *peers.Peers, reg *registry, view func() *progress.View) *forward.Router {
-	p.Tell(forward.Fences, true)
 	return forward.NewRouter(requestLane{h, p, view}, func(id uint64) *forward.Route {
 		if g := reg.group(wal.GroupID(id)); g != nil {
 			return g.route

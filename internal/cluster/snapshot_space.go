@@ -268,7 +268,7 @@ func (in *inbound) failed(err error) error {
 	if !errors.Is(err, errNoRoom) && !vfs.IsNoSpaceError(err) {
 		return err
 	}
-	// The snapshot is larger than the room, even if its announced size is not. A sender of release 0.7 announces none.
+	// The snapshot is larger than the room, even if its announced size is not.
 	need := max(in.arrival.Space, in.room, measureBytes)
 	need += need / overheadShare
 	g, r, applied := in.g, in.r, in.r.Status().Applied

@@ -56,9 +56,6 @@ const (
 	snapSendersMax = 2 // states sent at a time
 	labelBytes     = 16
 
-	// takesSizedOffers is the handshake capability of servers that accept transfer.State.Space.
-	takesSizedOffers = "sized_offers"
-
 	snapRetryMin = time.Second
 	snapRetryMax = 30 * time.Second
 )
@@ -70,7 +67,6 @@ func newSnapshots(h *host.Host, p *peers.Peers, reg *registry, ledger *quota.Led
 		busy:   make(map[memberOf]bool), failed: make(map[memberOf]failure),
 	}
 	s.transfers = transfer.New(transfer.Options{Post: s.post, Go: h.Go, Ctx: h.Ctx, Rate: rate, Admit: s.admit, Consume: s.receive})
-	p.Tell(takesSizedOffers, true)
 	return s
 }
 

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"iter"
 	"slices"
 	"time"
@@ -91,7 +90,7 @@ func (p *page) run(m *stream.Stream) (result any, err error) {
 		return nil, ErrUnknown
 	}
 	if p.removal.IsPurge() {
-		total.Seq = p.term // For ContinuePurge. Released servers ignore this field, but would reject a new one.
+		total.Seq = p.term // For ContinuePurge.
 	}
 	return total, nil
 }
@@ -207,9 +206,8 @@ func (s *Stream) MarkersFit(p *stream.Proposal) bool {
 // ContinuePurge proposes the Rest of a purge's result. It fails with ErrUnavailable if the leader has changed, because
 // a purge that resumed after an outage could race with its own rollback.
 func (s *Stream) ContinuePurge(previous *stream.Result, w Waiter) {
-	term := cmp.Or(previous.Seq, s.route.Term()) // Leaders before 0.10 do not name their term.
 	s.route.Propose(stream.Proposal{Encoded: stream.EncodePurge(previous.Rest)},
-		forward.InTerm{Waiter: containedWaiter{w, s.c.opts.Logger}, Term: term})
+		forward.InTerm{Waiter: containedWaiter{w, s.c.opts.Logger}, Term: previous.Seq})
 }
 
 // purging reports whether this server is probably running a purge, which a leadership transfer would interrupt.

@@ -23,7 +23,7 @@ func TestDowngradeIsRefused(t *testing.T) {
 		c.formatRecorded()
 		s := c.servers[0]
 		for _, id := range []uint64{c.servers[1].ServerID(), 12345} { // a member, and a new server
-			extra := fmt.Appendf(nil, `{"meta_format":%d,"meta_latest":%d}`, meta.FormatBase, meta.Format-1)
+			extra := fmt.Appendf(nil, `{"meta_latest":%d}`, meta.Format-1)
 			if err := (peerHandler{s}).Greet(peer.Hello{Server: id, Name: "old", Extra: extra}); err == nil || !strings.Contains(err.Error(), "cannot be downgraded") {
 				t.Errorf("the older build was told: %v", err)
 			}

@@ -14,9 +14,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/progress"
 )
 
-// reportsVitals is the handshake capability of servers that accept peer.KindVitals.
-const reportsVitals = "vitals"
-
 // The first byte of a peer.KindVitals frame. A frame with another value is ignored.
 const (
 	vitalsPing   = iota // | sender's time 8 | progress.Report |
@@ -60,7 +57,6 @@ type diskProbe struct {
 func newVitals(h *host.Host, p *peers.Peers) *vitals {
 	v := &vitals{host: h, peers: p, epoch: time.Now(), tracker: progress.NewTracker(), asked: map[uint64]time.Time{}, proven: map[uint64]time.Time{}}
 	v.view.Store(new(progress.View))
-	p.Tell(reportsVitals, true)
 	p.Handle(peer.KindVitals, v.receive)
 	return v
 }

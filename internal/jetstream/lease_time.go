@@ -22,7 +22,7 @@ const (
 )
 
 // leaseTime calls done once, on any goroutine, with the remaining time of a lease. Only the leader knows of renewals, so
-// there is no answer if it is unreachable, or older than 0.9. The request is not retried, because a get waits for it.
+// there is no answer if it is unreachable. The request is not retried, because a get waits for it.
 func (s *Service) leaseTime(cs *cluster.Stream, id string, done func(direct.LeaseTime)) {
 	m, leader := cs.Machine(), cs.Leader()
 	if m == nil {

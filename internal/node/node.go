@@ -85,9 +85,8 @@ type World struct {
 	// that lives for a minute only has whole states sent, too.
 	LogKept uint64
 
-	ShardsPerAccount int  // see cluster.Options
-	SweepSpeedup     int  // see cluster.Options
-	TimeoutOnly      bool // see cluster.Options
+	ShardsPerAccount int // see cluster.Options
+	SweepSpeedup     int // see cluster.Options
 
 	// Supervised makes Run return cluster.ErrRestart instead of restarting the server itself.
 	Supervised bool

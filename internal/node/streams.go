@@ -33,7 +33,7 @@ func (n *node) makeStreams() error {
 	}
 	o := cluster.Options{
 		Name: n.front.Name(), Route: route, Logger: n.log.Logger, MessagesOnly: !c.JetStream.Enabled,
-		ReplaceAfter: c.Cluster.ReplaceAfter, WallClock: n.world.WallClock, LeaseClock: n.world.LeaseClock, TimeoutOnly: n.world.TimeoutOnly,
+		ReplaceAfter: c.Cluster.ReplaceAfter, WallClock: n.world.WallClock, LeaseClock: n.world.LeaseClock,
 		TransferRate: max(0, c.Cluster.TransferRate), LogKept: n.world.LogKept, ShardsPerAccount: n.world.ShardsPerAccount,
 		SweepSpeedup: n.world.SweepSpeedup,
 		Allowance: func() (memory, file int64) {

@@ -43,7 +43,7 @@ func (c *candidate) leaderVanished() bool {
 		return false
 	}
 	voters := r.conf.GetVoters()
-	if r.cfg.TimeoutOnly || !slices.Contains(voters, r.cfg.ID) || c.silence(r.lead) <= vanishedTicks {
+	if !slices.Contains(voters, r.cfg.ID) || c.silence(r.lead) <= vanishedTicks {
 		return false
 	}
 	heard := 0

@@ -27,7 +27,6 @@ type host struct {
 	clock    clock
 	restarts bool   // the server restarts itself where it would ask the simulator to
 	intruder bool   // it claims the name of another host, see intrude
-	released bool   // it has the election timing of cleat 0.8
 	shards   int    // per account
 	logKept  uint64 // log entries for servers that are late
 	room     int64  // on the disk; 0: there is always more
@@ -131,7 +130,7 @@ func (h *host) begin() {
 	h.mu.Unlock()
 	o := node.Options{
 		Flags: h.flags, Config: h.config, Log: node.Log{Logger: slog.New(slog.NewTextHandler(&prefixed{l}, &slog.HandlerOptions{Level: &h.w.level}))},
-		World: node.World{FS: h.disk, WallClock: h.clock.now, LeaseClock: h.leaseClock(), ListenOn: l.port.Listen, Dial: h.w.names.resolving(l.port.Dial), Opened: l.opened, Supervised: !h.restarts, LogKept: h.logKept, ShardsPerAccount: h.shards, TimeoutOnly: h.released, SweepSpeedup: h.w.sweepSpeedup},
+		World: node.World{FS: h.disk, WallClock: h.clock.now, LeaseClock: h.leaseClock(), ListenOn: l.port.Listen, Dial: h.w.names.resolving(l.port.Dial), Opened: l.opened, Supervised: !h.restarts, LogKept: h.logKept, ShardsPerAccount: h.shards, SweepSpeedup: h.w.sweepSpeedup},
 	}
 	go func() {
 		err := node.Run(ctx, o)

@@ -93,8 +93,7 @@ func TestVanishedHostPausesPutsBriefly(t *testing.T) {
 	}
 }
 
-// Leaders fall silent for 0.8 to 2 s and return, while clients use read leases, leases, locks and sessions. In most
-// seeds, some servers have the election timing of cleat 0.8.
+// Leaders fall silent for 0.8 to 2 s and return, while clients use read leases, leases, locks and sessions.
 func TestSilentLeaderBreaksNoPromise(t *testing.T) {
 	defer func(faults, reads string) { *only, *readMode = faults, reads }(*only, *readMode)
 	*only, *readMode, actors["silences"] = "silences queues", api.ReadsLease, (*actor).silences
@@ -105,11 +104,6 @@ func TestSilentLeaderBreaksNoPromise(t *testing.T) {
 	}
 	for seed := range runs {
 		script(t, 1+seed, 3+2*int(seed/3), func(t *testing.T, w *world) {
-			for _, h := range w.hosts[:(1+seed)%3] {
-				h.shutdown()
-				h.released = true
-				h.start()
-			}
 			w.load()
 			w.heal()
 			w.judge()

@@ -1,7 +1,6 @@
 package groups
 
 import (
-	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -26,12 +25,12 @@ type timedPacket struct {
 	due time.Duration
 }
 
-// newTimedWorld returns a group with a leader. The first released members have the election timing of cleat 0.8.
-func newTimedWorld(t *testing.T, seed uint64, size, released int, delayMax time.Duration) *timedWorld {
+// newTimedWorld returns a group with a leader.
+func newTimedWorld(t *testing.T, seed uint64, size int, delayMax time.Duration) *timedWorld {
 	w := &timedWorld{world: newWorldOf(t, 2*seed, "", uint64(size)), ticked: map[uint64]time.Duration{}, delay: map[[2]uint64]time.Duration{}}
 	w.leasing.rates = map[uint64]float64{}
-	for i, n := range w.nodes {
-		n.released, w.ticked[n.id] = i < released, -w.upTo(replica.TickInterval)
+	for _, n := range w.nodes {
+		w.ticked[n.id] = -w.upTo(replica.TickInterval)
 		w.leasing.rates[n.id] = []float64{1, 1.1}[w.rng.IntN(2)]
 		for _, to := range w.nodes {
 			w.delay[[2]uint64{n.id, to.id}] = w.upTo(delayMax)
@@ -136,21 +135,15 @@ func (w *timedWorld) vanish(quiesced bool) time.Duration {
 func TestVanishedLeaderIsReplacedInTurn(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		for _, quiesced := range []bool{false, true} {
-			pauses := func(released int) (median, longest time.Duration) {
-				var all []time.Duration
-				for _, seed := range chosen() {
-					all = append(all, newTimedWorld(t, seed, size, released, 5*time.Millisecond).vanish(quiesced))
-				}
-				slices.Sort(all)
-				return all[len(all)/2], all[len(all)-1]
+			var all []time.Duration
+			for _, seed := range chosen() {
+				all = append(all, newTimedWorld(t, seed, size, 5*time.Millisecond).vanish(quiesced))
 			}
-			median, longest := pauses(0)
-			result := fmt.Sprintf("%d replicas, quiesced %t: median %s, longest %s", size, quiesced, median, longest)
+			slices.Sort(all)
+			median, longest := all[len(all)/2], all[len(all)-1]
+			t.Logf("%d replicas, quiesced %t: median %s, longest %s", size, quiesced, median, longest)
 			if median > 1400*time.Millisecond || longest > 1600*time.Millisecond {
-				t.Error(result)
-			} else if !testing.Short() {
-				median, longest = pauses(size)
-				t.Logf("%s; with the timing of 0.8 %s and %s", result, median, longest)
+				t.Error("want a median of at most 1.4 s, and at most 1.6 s")
 			}
 		}
 	}
@@ -162,7 +155,7 @@ func TestSilentLeaderBreaksNoReadLease(t *testing.T) {
 	early := 0
 	for _, seed := range chosen() {
 		size := 3 + 2*int(seed%2)
-		w := newTimedWorld(t, seed, size, int(seed/2)%size, []time.Duration{5, 5, 65}[seed%3]*time.Millisecond)
+		w := newTimedWorld(t, seed, size, []time.Duration{5, 5, 65}[seed%3]*time.Millisecond)
 		use := func() {
 			if w.now%20 == 0 {
 				w.readEverywhere()
@@ -235,7 +228,7 @@ func TestFollowersKeepHealthyLeader(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(8) {
-				w := newTimedWorld(t, 1+seed, 3+2*int(seed%2), 0, 5*time.Millisecond)
+				w := newTimedWorld(t, 1+seed, 3+2*int(seed%2), 5*time.Millisecond)
 				leader := w.leading(nil)
 				term := leader.rep.Status().Term
 				check := func(when string) {

@@ -81,8 +81,6 @@ type node struct {
 
 	stalled bool // its disk finishes no write; see leases_test.go
 
-	released bool // it has the election timing of cleat 0.8; see vanished_test.go
-
 	installs map[string]*ledger // states that came with snapshots, by token
 }
 
@@ -240,7 +238,7 @@ func (n *node) open() {
 	n.lives++
 	cfg := replica.Config{
 		Group: group, ID: n.id, Name: fmt.Sprint("n", n.id), Log: n.log, Machine: n.m, Incarnation: n.id<<32 | n.lives,
-		Logger: slog.New(slog.DiscardHandler), Leases: n.leaseConfig(), ApplyAhead: true, TimeoutOnly: n.released,
+		Logger: slog.New(slog.DiscardHandler), Leases: n.leaseConfig(), ApplyAhead: true,
 	}
 	if n.logOnly {
 		cfg.Machine, cfg.LogOnly = nil, true

@@ -24,9 +24,8 @@ import (
 
 // Handshake capabilities.
 const (
-	isGateway   = "gateway"
-	isRelay     = "relay"
-	takesOwners = "relayed_owners" // the gateway accepts a sender that starts with ownerMark
+	isGateway = "gateway"
+	isRelay   = "relay"
 )
 
 // A server without JetStream always relays all JetStream API subjects, without waiting for its gateway (a peer with
@@ -59,7 +58,6 @@ type gateway struct {
 func newGateway(b *broker.Broker, c *cluster.Cluster) *gateway {
 	g := &gateway{broker: b, cluster: c, services: make(map[service]bool), relays: make(map[uint64]bool)}
 	c.Tell(isGateway, true)
-	c.Tell(takesOwners, true)
 	c.Handle(peer.KindServices, func(from uint64, _ []byte) error { g.peerChanged(from, true); return nil })
 	c.HandleBatched(func() peer.Receiver { return &relayed{g: g} }, peer.KindRelayed)
 	c.WatchPeers(func(server uint64, _ string, up bool) { g.peerChanged(server, up) })

@@ -84,11 +84,6 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	c.HandleBatched(func() peer.Receiver { return &inbound{r: r} }, peer.KindMessage, peer.KindLeafMessage, peer.KindTraced)
 	c.Handle(peer.KindClientURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.clients, from, b) })
 	c.Handle(peer.KindLeafURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.leaves, from, b) })
-	c.Tell(traces, true)
-	c.Tell(contentCapability, true)
-	c.Tell(broker.KnowsAddresses, true)
-	c.Tell(leafCapability, true)
-	c.Tell(watcherCapability, true)
 	c.Tell(classCapability, true)
 	c.WatchPeers(r.peerChanged)
 	if c.MessagesOnly() {
@@ -377,7 +372,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	if plain {
 		flags |= 1
 	}
-	flags |= f.classFlags(m.Class)
+	flags |= classFlags(m.Class)
 	kind, origin := peer.KindMessage, m.Origin()
 	if m.Trace != nil {
 		kind = peer.KindTraced
@@ -402,15 +397,6 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 
 // Crowded implements broker.CrowdedRemote.
 func (f *far) Crowded() bool { return f.r.cluster.Crowded(f.server, peer.LaneRequests) }
-
-// contentCapability is announced by servers that understand broker.Content and shared addresses.
-const contentCapability = "content"
-
-// leafCapability is announced in the handshake, because the previous release tests it before it reports leaf nodes.
-const leafCapability = "leaves"
-
-// traces is the capability that a server announces in the handshake if it accepts traced messages (peer.KindTraced).
-const traces = "traces"
 
 // Peer identifies the server, which always supports tracing. See broker.TracingRemote.
 func (f *far) Peer() (msgtrace.Peer, bool) {

@@ -16,10 +16,6 @@ import (
 
 var le = binary.LittleEndian
 
-// Fences is the handshake feature name of a server that accepts peer.KindFenced. Such a frame carries a forwarded
-// command and a Raft term, and only the leader of that term may propose the command.
-const Fences = "fences"
-
 // anyTerm marks a command that the leader of any Raft term may propose. It is used for local commands.
 const anyTerm = 0
 

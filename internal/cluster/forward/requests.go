@@ -192,10 +192,6 @@ func (r *Requests) Ask(to uint64, account, subject string, body []byte, within t
 	r.send(peer.FlowRequests, peer.KindRequest, to, account, subject, body, within, done)
 }
 
-// PassesOn is the handshake feature name of a server that relays requests to the leader. Every supported release has
-// the feature, but it is still announced because older servers check for it.
-const PassesOn = "passes_on"
-
 func (r *Requests) send(flow peer.Flow, kind peer.Kind, to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {
 	head := fields.AppendBytes(fields.AppendBytes(make([]byte, 8, 16+len(account)+len(subject)), account), subject)
 	end := requestCall(func(o Outcome) {

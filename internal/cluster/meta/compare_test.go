@@ -39,10 +39,10 @@ func TestCompareHoldsTheState(t *testing.T) {
 	}
 }
 
-// Servers that run different versions compare what they hold only if FormatBase says that they may. So if this fails,
-// and older servers leave other records after the same commands, make the change depend on a new Format.
+// Servers that run different versions compare what they hold. So if this fails, and older servers leave other records
+// after the same commands, make the change depend on a new Format.
 func TestFormatNamesTheRecords(t *testing.T) {
-	const want = "5 871045624b4c7e5053694c7124f896f4465c6afc144e4a21b7b57c82e8e115dc"
+	const want = "871045624b4c7e5053694c7124f896f4465c6afc144e4a21b7b57c82e8e115dc"
 	m := open(t, memory.NewStore(), "m")
 	for i, name := range []string{"n1", "n2", "n3", "n4"} {
 		do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: uint64(i + 7), Name: name, Route: name + ":6222", Tags: []string{"a"}}})
@@ -63,8 +63,8 @@ func TestFormatNamesTheRecords(t *testing.T) {
 	if r := m.Stream(Key{"A", "S"}); r.Plan == nil || r.Config.Description != "changed" || r.Config.Storage != api.FileStorage {
 		t.Fatalf("%+v", r)
 	}
-	if got := string(rune('0'+FormatBase)) + " " + digest(t, m.engine.Freeze()); got != want {
-		t.Errorf("the records of format %s, want %s", got, want)
+	if got := digest(t, m.engine.Freeze()); got != want {
+		t.Errorf("the records have the digest %s, want %s", got, want)
 	}
 }
 

@@ -177,7 +177,7 @@ func TestOutlookOfLogOnlyMembers(t *testing.T) {
 }
 
 func TestEarlierTargetsNeedTheFormatAndDoNotGrow(t *testing.T) {
-	for format, want := range map[int]int{FormatBase: 0, FormatRefound: 1} {
+	for format, want := range map[int]int{FormatRefound - 1: 0, FormatRefound: 1} {
 		g := newModelGroup(t, format)
 		g.scale(1)
 		g.scale(5)

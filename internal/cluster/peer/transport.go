@@ -75,9 +75,6 @@ type Hello struct {
 
 	RefusalCode RefusalCode `json:"refusal_code,omitempty"` // with Refused, if the reason is a Refusal
 
-	// Paces is always set, because the previous release tests it before it sends probes and frames in parts.
-	Paces bool `json:"paces,omitempty"`
-
 	// Configured is set if the dialed address is one of the caller's configured routes, and not one that it has learned.
 	Configured bool `json:"configured,omitempty"`
 	// Dialed is the address at which the other server has answered. It is empty if that server has called.
@@ -482,6 +479,6 @@ func (t *Transport) hello(lane Lane) Hello {
 	own := t.ownCredentials()
 	return Hello{
 		Protocol: protocolNumber, Cluster: t.opts.Cluster, Server: t.opts.Server, Name: t.opts.Name, Lane: lane,
-		User: own.user, Password: own.password, Extra: t.handler.Hello(), Paces: true,
+		User: own.user, Password: own.password, Extra: t.handler.Hello(),
 	}
 }

@@ -16,9 +16,6 @@ import (
 )
 
 const (
-	// sharesRoutes is the handshake capability of servers that accept peer.KindRoutes.
-	sharesRoutes = "shares_routes"
-
 	addressesEvery = 200 * time.Millisecond
 	// redialWindow is how long this server keeps dialing a server that is neither a member nor connected.
 	redialWindow = 10 * time.Second
@@ -63,7 +60,6 @@ func newAddressBook(p *Peers) *addressBook {
 		peers: p, wake: make(chan struct{}, 1), sent: make(map[uint64]sentRoutes),
 		greeted: make(map[uint64]announcedAddress), reported: make(map[uint64]map[uint64]string),
 	}
-	p.Tell(sharesRoutes, true)
 	p.Handle(peer.KindRoutes, b.receive)
 	p.WatchPeers(func(uint64, string, bool) { b.kick() })
 	return b

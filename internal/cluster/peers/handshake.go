@@ -20,13 +20,9 @@ type Greeting struct {
 	MessagesOnly bool `json:"messages_only,omitempty"`
 	// Liveness is set by servers with streams, which expect heartbeats from their peers.
 	Liveness bool `json:"beats,omitempty"`
-	// Commands, Compares and Notices are always set, because the previous release tests them.
-	Commands bool `json:"commands,omitempty"`
-	Compares bool `json:"compares,omitempty"`
-	Notices  bool `json:"notices,omitempty"`
 	// Standings is set by servers with streams, which accept log position reports; see package consistency.
 	Standings bool `json:"standings,omitempty"`
-	// MetaFormat is always meta.FormatBase, because the previous release tests it for equality.
+	// MetaFormat is how builds up to format 5 announce their format. It is only read, to refuse them.
 	MetaFormat int `json:"meta_format,omitempty"`
 	// MetaLatest is the format that the sender offers.
 	MetaLatest int `json:"meta_latest,omitempty"`
@@ -43,8 +39,8 @@ type Greeting struct {
 func (p *Peers) Hello() json.RawMessage {
 	g := Greeting{
 		Cluster: p.host.Identity().Cluster, Seeds: p.Seeds(), Route: p.advertised(), Tags: p.tags(),
-		MessagesOnly: p.host.Options.MessagesOnly, Liveness: !p.host.Options.MessagesOnly, Commands: true, Compares: true,
-		Standings: !p.host.Options.MessagesOnly, MetaFormat: meta.FormatBase, MetaLatest: meta.Format, Notices: true,
+		MessagesOnly: p.host.Options.MessagesOnly, Liveness: !p.host.Options.MessagesOnly,
+		Standings: !p.host.Options.MessagesOnly, MetaLatest: meta.Format,
 	}
 	g.Clock = p.host.Options.WallClock()
 	if p.host.Options.HoldFormat {

@@ -20,7 +20,7 @@ const (
 func (v *View) roundTrips(from uint64, servers []uint64) (all []time.Duration) {
 	for _, to := range servers {
 		l, _ := v.Of(from).link(to)
-		if l.RoundTrip == 0 { // Older releases report none.
+		if l.RoundTrip == 0 { // It has not measured the link yet.
 			l, _ = v.Of(to).link(from)
 		}
 		if l.RoundTrip > 0 {

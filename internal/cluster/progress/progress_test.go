@@ -297,11 +297,6 @@ func TestReportEncoding(t *testing.T) {
 	if got, err := DecodeReport(append(b, "later fields"...)); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("decoded %+v, %v", got, err)
 	}
-	b = b[:headBytes+2*linkBytes]
-	want.SpareCPU, want.Links[0].RoundTrip = 0, 0
-	if got, err := DecodeReport(b); err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("decoded the fields of release 0.6 as %+v, %v", got, err)
-	}
 	for n := range b {
 		if _, err := DecodeReport(b[:n]); err == nil {
 			t.Errorf("accepted %d of %d bytes", n, len(b))

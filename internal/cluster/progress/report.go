@@ -47,7 +47,7 @@ const (
 
 var le = binary.LittleEndian
 
-// Append encodes the report. Release 0.6 sends only the first row, and a later one may add fields at the end.
+// Append encodes the report. A later release may add fields at the end.
 //
 //	| fault 1 | flags 1 | sync 8 | latest 8 | pending 8 | links 2 | for each link: server 8, delay 8 |
 //	| spare CPU 8 | for each link: round trip 8 |
@@ -77,7 +77,7 @@ var ErrMalformed = errors.New("progress: malformed frame")
 
 // DecodeReport is the reverse of Report.Append.
 func DecodeReport(b []byte) (Report, error) {
-	if len(b) < headBytes || len(b) < headBytes+linkBytes*int(le.Uint16(b[26:])) {
+	if len(b) < headBytes || len(b) < headBytes+8+(linkBytes+8)*int(le.Uint16(b[26:])) {
 		return Report{}, ErrMalformed
 	}
 	r := Report{
@@ -85,15 +85,11 @@ func DecodeReport(b []byte) (Report, error) {
 		Sync: time.Duration(le.Uint64(b[2:])), Latest: time.Duration(le.Uint64(b[10:])),
 		Pending: time.Duration(le.Uint64(b[18:])), Links: make([]Link, le.Uint16(b[26:])),
 	}
+	rest := b[headBytes+len(r.Links)*linkBytes:]
+	r.SpareCPU = time.Duration(le.Uint64(rest))
 	for i := range r.Links {
 		l := b[headBytes+i*linkBytes:]
-		r.Links[i] = Link{Server: le.Uint64(l), Delay: time.Duration(le.Uint64(l[8:]))}
-	}
-	if rest := b[headBytes+len(r.Links)*linkBytes:]; len(rest) >= 8+8*len(r.Links) {
-		r.SpareCPU = time.Duration(le.Uint64(rest))
-		for i := range r.Links {
-			r.Links[i].RoundTrip = time.Duration(le.Uint64(rest[8+8*i:]))
-		}
+		r.Links[i] = Link{Server: le.Uint64(l), Delay: time.Duration(le.Uint64(l[8:])), RoundTrip: time.Duration(le.Uint64(rest[8+8*i:]))}
 	}
 	return r, nil
 }

@@ -57,9 +57,6 @@ func (t *Tracker) answersSooner(v *View, p Peer) bool {
 	r, link := v.Peers[p.Server], &t.peer(p.Server).link
 	cpuTime, cpuWait := t.cpu.time.median(), t.cpu.wait.median()
 	back, _ := r.link(v.Self)
-	if back.RoundTrip == 0 {
-		back.Delay = min(back.Delay, cpuWait) // Release 0.6 reports a longer route as delay.
-	}
 	delay, from := max(back.Delay, link.delay.median()), sluggishFrom
 	cpuBound := linkFactor*cpuWait >= delay
 	switch {

@@ -13,10 +13,6 @@ import (
 	"github.com/cleatkv/cleat/internal/header"
 )
 
-// returnsDirect is a capability that a server announces in the peer handshake. It means that if the server cannot
-// answer a forwarded direct get, it returns the request to the forwarding server.
-const returnsDirect = "returns_direct"
-
 // attempt tracks a forwarded direct get: when it was first forwarded, and how many servers could not answer it. It is
 // encoded as follows, with sizes in bytes:
 //
@@ -37,7 +33,6 @@ func (a attempt) appendTo(b []byte) []byte {
 type Cluster interface {
 	Stream(account, name string) *cluster.Stream
 
-	Tell(capability string, value any)
 	Handle(kind peer.Kind, f func(from uint64, payload []byte) error)
 	HandleBatched(open func() peer.Receiver, kinds ...peer.Kind)
 	AskPeer(server uint64, lane peer.Lane, flow peer.Flow, kind peer.Kind, build func([]byte) []byte) error
@@ -59,7 +54,6 @@ func NewForwarder(c Cluster, r *forward.Requests, b *broker.Broker, handler func
 	f := &Forwarder{c, r, b, handler}
 	c.HandleBatched(func() peer.Receiver { return &tries{f: f} }, peer.KindTry)
 	c.Handle(peer.KindReturned, f.receiveReturned)
-	c.Tell(returnsDirect, true) // Earlier releases send KindTry only to servers that announce it.
 	return f
 }
 

@@ -56,7 +56,6 @@ type Peers interface {
 	ServerID() uint64
 	PeerIDs() []uint64
 	WatchPeers(func(server uint64, name string, up bool))
-	Tell(capability string, value any)
 	Handle(kind peer.Kind, receive func(from uint64, payload []byte) error)
 	SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
 }

@@ -21,9 +21,6 @@ import (
 const (
 	opHeld = iota
 	opEnded
-
-	// capability is announced in the handshake by servers that send and accept the frame.
-	capability = "sessions"
 )
 
 const (
@@ -43,7 +40,6 @@ type endedSession struct {
 
 func (s *Service) attach() {
 	c := s.opts.Peers
-	c.Tell(capability, true)
 	c.Handle(peer.KindSessions, s.receive)
 	c.WatchPeers(func(server uint64, _ string, up bool) {
 		if up {
