@@ -11,14 +11,13 @@ venv=$root/bin/venv/bin
 js_programs=(examples/*/*.mjs bench/packages/*.mjs test/clients/testdata/*.mjs)
 python_programs=(examples/*/*.py bench/packages/*.py test/clients/testdata/*.py)
 
-can_js() { [ -x clients/js/node_modules/.bin/tsc ] && [ -x clients/js-client/node_modules/.bin/tsc ]; }
+can_js() { [ -x clients/js-client/node_modules/.bin/tsc ]; }
 
 can_python() { [ -e bin/venv/.cleat-requirements ]; }
 
 lint_js() (
-  npm --prefix clients/js run --silent lint
   npm --prefix clients/js-client run --silent lint
-  tools=$root/clients/js/node_modules
+  tools=$root/clients/js-client/node_modules
   "$tools/.bin/oxlint" --deny-warnings -D correctness -D suspicious "${js_programs[@]}"
   # A copy of the examples imports the packages that scripts/deps.sh has installed and built.
   mkdir -p "$work/node_modules/@cleatkv"
@@ -45,11 +44,11 @@ lint_python() (
 # Packages are built from copies, which get the license and keep build files out of the checkout.
 pack_js() (
   mkdir -p "$packages"
-  npm --prefix clients/js run --silent build # js-client needs its types.
+  mkdir "$work/js" "$work/js-client"
+  cp LICENSE clients/js/{README.md,package.json,index.js,index.d.ts} "$work/js"
+  cp -R LICENSE clients/js-client/{README.md,package.json,tsconfig.json,src} "$work/js-client"
+  ln -s "$root/clients/js-client/node_modules" "$work/js-client"
   for package in js js-client; do
-    mkdir "$work/$package"
-    cp -R LICENSE clients/$package/{README.md,package.json,tsconfig.json,src} "$work/$package"
-    ln -s "$root/clients/$package/node_modules" "$work/$package"
     (cd "$work/$package" && npm pack --silent --pack-destination "$packages")
   done
 )
@@ -66,17 +65,17 @@ test_js() (
   modules=$root/clients/js-client/node_modules
   for transport in @nats-io/transport-node transport-node-3.5; do
     cd "$(mktemp -d "$work/js-user.XXXXXX")"
-    echo '{}' >package.json
-    npm install --silent --offline --legacy-peer-deps --no-audit "$packages"/*.tgz
-    mkdir node_modules/@nats-io
+    mkdir -p node_modules/@nats-io node_modules/@cleatkv/{lock,client}
+    for package in lock client; do
+      tar -xzf "$packages"/cleatkv-$package-*.tgz --strip-components 1 -C node_modules/@cleatkv/$package
+    done
     ln -s "$modules/$transport" node_modules/@nats-io/transport-node
     core=$modules/$transport/node_modules/@nats-io/nats-core
     [ -d "$core" ] || core=$modules/@nats-io/nats-core
     ln -s "$core" node_modules/@nats-io/
-    cp -R "$root/clients/js/test" lock
-    cp -R "$root/clients/js-client/test" client
+    cp -R "$root/clients/js-client/test" .
     echo "clients: Node.js $(node --version) with $transport"
-    served js node --test --test-reporter=spec {lock,client}/*.test.mjs
+    served js node --test --test-reporter=spec test/{,*/}*.test.mjs
     PATH=$root/bin/node/bin:$PATH
   done
   run_examples js mjs

@@ -7,16 +7,17 @@ cd "$(dirname "$0")/.."
 if ! command -v npm >/dev/null; then
   echo "deps: npm is missing: the JavaScript clients and the web console will be skipped; install Node.js 20 or later"
 else
-  for dir in clients/js clients/js-client compat/js internal/monitor/console/web; do
+  for dir in clients/js-client compat/js internal/monitor/console/web; do
     # The stamp holds the lock file that was installed: nothing to do while it is the same.
     if ! cmp -s $dir/package-lock.json $dir/node_modules/.cleat-lock; then
       (cd $dir && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
       cp $dir/package-lock.json $dir/node_modules/.cleat-lock
     fi
   done
-  for dir in clients/js clients/js-client; do
-    npm --prefix $dir run --silent build # The examples and the tests in Go import them.
-  done
+  # The examples and the tests in Go import the packages from the checkout.
+  npm --prefix clients/js-client run --silent build
+  mkdir -p clients/js/node_modules/@cleatkv
+  ln -sfn ../../../js-client clients/js/node_modules/@cleatkv/client
 fi
 
 # debian WHAT OUTCOME PACKAGE... installs packages in CI, and says elsewhere what is missing.

@@ -37,7 +37,7 @@ func newWorkshop(t *testing.T) workshop {
 	must(t, os.MkdirAll(filepath.Join(w.dir, "node_modules/@cleatkv"), 0o700))
 	for link, target := range map[string]string{"cleat_lock": "clients/python/src/cleat_lock",
 		"cleatkv": "clients/python/src/cleatkv", "node_modules/@cleatkv/client": "clients/js-client",
-		"node_modules/@cleatkv/lock": "clients/js", "node_modules/@nats-io": "clients/js/node_modules/@nats-io"} {
+		"node_modules/@cleatkv/lock": "clients/js", "node_modules/@nats-io": "clients/js-client/node_modules/@nats-io"} {
 		must(t, os.Symlink(filepath.Join(root, target), filepath.Join(w.dir, link)))
 	}
 	return w

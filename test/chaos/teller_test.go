@@ -18,7 +18,7 @@ func requirePackages(t *testing.T) {
 	if _, err := exec.LookPath("node"); err != nil {
 		t.Skip("node is missing: install Node.js, and run make deps")
 	}
-	if _, err := os.Stat("../../clients/js/dist/index.js"); err != nil {
+	if _, err := os.Stat("../../clients/js/node_modules/@cleatkv/client/dist/index.js"); err != nil {
 		t.Skip("the JavaScript package is not built: install Node.js, and run make deps")
 	}
 }

@@ -1,14 +1,17 @@
 // The calls of an open bucket.
-import {
-  type Ack, acquire, type ApiReply, checkOptions, checkTTL, directReply, encode, type Entry, expectedRevision, type Fields, headersOf, int64, lifetime,
-  Lock, LockError, nanosPerMs, now, type PutOptions, type Stored, StoredEntry, timerMax, Unavailable, Update, type Work,
-} from "@cleatkv/lock/internal";
 import type { Msg } from "@nats-io/transport-node";
 import { type CallOptions, checkTimeout, type Core } from "./core.js";
 import { checkFilter } from "./feed.js";
 import { Lease } from "./lease.js";
 import { Registration } from "./register.js";
 import { View } from "./view.js";
+import { type Ack, type ApiReply, directReply, expectedRevision, headersOf, type Stored } from "./portable/api.js";
+import { nanosPerMs, now } from "./portable/contender.js";
+import { LockError, Unavailable } from "./portable/errors.js";
+import { acquire, Lock } from "./portable/lock.js";
+import { timerMax } from "./portable/renewals.js";
+import { Update, type Work } from "./portable/transaction.js";
+import { checkOptions, checkTTL, encode, type Entry, type Fields, int64, lifetime, type PutOptions, StoredEntry } from "./portable/values.js";
 
 /** HoldOptions describe the acquisition of a lock. The timeout and the signal end only the wait. */
 export interface HoldOptions extends CallOptions {

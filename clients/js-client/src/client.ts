@@ -1,10 +1,11 @@
 // Opens buckets on a connection.
-import { checkOptions, requireMovable } from "@cleatkv/lock/internal";
 import type { NatsConnection } from "@nats-io/transport-node";
 import { Bucket } from "./bucket.js";
 import { type CallOptions, checkTimeout, Core, defaultTimeout } from "./core.js";
 import { Link } from "./link.js";
 import type { Watchdog } from "./watchdog.js";
+import { requireMovable } from "./portable/failover.js";
+import { checkOptions } from "./portable/values.js";
 
 export interface ClientOptions {
   /** The default timeout of each call, in milliseconds: 10,000. */

@@ -1,10 +1,14 @@
 // Connections that fail over.
-import { checkOptions, isConnected, LockError, now, socketOf, steerReconnects, unlessAborted } from "@cleatkv/lock/internal";
-import { connect as natsConnect, type NatsConnection, type NodeConnectionOptions } from "@nats-io/transport-node";
+import type { NatsConnection, NodeConnectionOptions } from "@nats-io/transport-node";
 import { Client } from "./client.js";
 import { type CallOptions, checkTimeout, defaultTimeout } from "./core.js";
 import { type Address, Dialer } from "./dial.js";
+import { transport } from "./transport.js";
 import { pingInterval, Watchdog } from "./watchdog.js";
+import { now } from "./portable/contender.js";
+import { LockError, unlessAborted } from "./portable/errors.js";
+import { isConnected, socketOf, steerReconnects } from "./portable/private.js";
+import { checkOptions } from "./portable/values.js";
 
 const passedOn = ["user", "pass", "token", "authenticator", "tls", "name", "inboxPrefix", "noRandomize", "ignoreClusterUpdates"] as const;
 
@@ -55,7 +59,7 @@ export async function connect(urls: string | readonly string[], options: Connect
     for (;;) {
       try {
         const [index] = await unlessAborted(dialer.choose(servers), signal);
-        const nc = await natsConnect({
+        const nc = await transport().connect({
           ...login,
           servers: servers[index]!.url.host,
           timeout: handshakeTimeout,

@@ -1,10 +1,11 @@
 // An open bucket's requests, and their retries.
 import { setTimeout as sleep } from "node:timers/promises";
-import {
-  type ApiReply, Bucket, LockError, type Message, nanosPerMs, now, settled, timerMax, Unavailable, unlessAborted,
-} from "@cleatkv/lock/internal";
 import type { Msg } from "@nats-io/transport-node";
 import type { Link } from "./link.js";
+import { type ApiReply, BucketApi, type Message, settled } from "./portable/api.js";
+import { nanosPerMs, now } from "./portable/contender.js";
+import { LockError, Unavailable, unlessAborted } from "./portable/errors.js";
+import { timerMax } from "./portable/renewals.js";
 
 /** CallOptions limit a call. */
 export interface CallOptions {
@@ -35,8 +36,8 @@ export function checkTimeout(timeout: number): number {
 
 export const hasCode = (error: unknown, ...codes: LockError["code"][]): error is LockError => error instanceof LockError && codes.includes(error.code);
 
-/** Core is the lock package's Bucket on a Link. It remembers how the bucket is read. */
-export class Core extends Bucket {
+/** Core is a BucketApi on a Link. It remembers how the bucket is read. */
+export class Core extends BucketApi {
   direct = true;
   protected override verb = "use";
   protected override missing = "missing" as const;

@@ -1,8 +1,11 @@
 // One consumer of a bucket's feed, which delivers changes and removals; see docs/dev/removal-path.md.
-import { type Entry, isMarker, LockError, nanosPerMs, now, StoredEntry, Unavailable } from "@cleatkv/lock/internal";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import { type Core, firstReadTimeout, keyMax } from "./core.js";
 import { tick } from "./link.js";
+import { isMarker } from "./portable/api.js";
+import { nanosPerMs, now } from "./portable/contender.js";
+import { LockError, Unavailable } from "./portable/errors.js";
+import { type Entry, StoredEntry } from "./portable/values.js";
 
 interface Start {
   from?: number;

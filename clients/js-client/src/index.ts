@@ -1,5 +1,5 @@
 // The JavaScript client of cleat: keys, transactions, locks, leases and live views. See docs/javascript.md.
-export { type Entry, type Lock, LockError, type LockErrorCode, type PutOptions, type Transaction } from "@cleatkv/lock";
+export { type Entry, type Lock, LockError, type LockErrorCode, type PutOptions, type Transaction } from "./portable/index.js";
 export type { Bucket, HoldOptions, Leader } from "./bucket.js";
 export { Client, type ClientOptions } from "./client.js";
 export { connect, type ConnectOptions } from "./connect.js";

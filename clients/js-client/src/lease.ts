@@ -1,6 +1,8 @@
 // Leases: keys that end together when their holder stops renewing.
-import { nanosPerMs, now, Renewals, Unavailable, unlessAborted } from "@cleatkv/lock/internal";
 import type { CallOptions, Core } from "./core.js";
+import { nanosPerMs, now } from "./portable/contender.js";
+import { Unavailable, unlessAborted } from "./portable/errors.js";
+import { Renewals } from "./portable/renewals.js";
 
 const revokeWait = 5000;
 

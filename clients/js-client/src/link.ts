@@ -1,11 +1,14 @@
 // Requests that know the state of their connection.
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Connection, dropStaleSockets, isConnected, LockError, now, optionsOf, socketOf, Unavailable } from "@cleatkv/lock/internal";
 import {
   createInbox, type Msg, type NatsConnection, NoRespondersError, type Payload, type PublishOptions, RequestError, type RequestOptions,
   type ServerInfo, type Subscription,
 } from "@nats-io/transport-node";
 import type { Watchdog } from "./watchdog.js";
+import { type Connection } from "./portable/api.js";
+import { now } from "./portable/contender.js";
+import { LockError, Unavailable } from "./portable/errors.js";
+import { dropStaleSockets, isConnected, optionsOf, socketOf } from "./portable/private.js";
 
 export const tick = 100;
 /** A tick that is this late means that the event loop was blocked. */
@@ -23,7 +26,7 @@ interface Pending {
 }
 
 /**
- * Link is a connection for the lock package's Bucket. It differs from the official client's request in three ways. It waits
+ * Link is a connection for a BucketApi. It differs from the official client's request in three ways. It waits
  * for the connection, so Unavailable proves that it was not sent. It fails as soon as the connection is lost. And it does not
  * time out while a large message is in transit.
  */

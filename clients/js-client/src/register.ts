@@ -1,8 +1,11 @@
 // Registrations: keys that exist while their process runs.
 import { setTimeout as sleep } from "node:timers/promises";
-import { expectedRevision, type Fields, headersOf, leaseHeader, LockError, now, Unavailable } from "@cleatkv/lock/internal";
 import { attemptMin, type CallOptions, type Core, firstReadTimeout, hasCode, retryPause } from "./core.js";
 import { grant, renew, revoke } from "./lease.js";
+import { expectedRevision, headersOf } from "./portable/api.js";
+import { now } from "./portable/contender.js";
+import { LockError, Unavailable } from "./portable/errors.js";
+import { type Fields, leaseHeader } from "./portable/values.js";
 
 const renewalsPerTTL = 5;
 

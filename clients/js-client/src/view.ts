@@ -1,8 +1,10 @@
 // Views: local copies of the keys that match a filter.
 import { setTimeout as sleep } from "node:timers/promises";
-import { checkOptions, type Entry, LockError, now, Unavailable } from "@cleatkv/lock/internal";
 import { type Core, retryPause } from "./core.js";
 import { type Changes, Feed, Incomplete, type Position } from "./feed.js";
+import { now } from "./portable/contender.js";
+import { LockError, Unavailable } from "./portable/errors.js";
+import { checkOptions, type Entry } from "./portable/values.js";
 
 /** Snapshot has the entries of a view at one revision, in no particular order. It never changes. */
 export type Snapshot = ReadonlyMap<string, Entry>;

@@ -1,7 +1,7 @@
 // Distinguishes a hung server from a slow link. The official client's pings cannot, because they wait behind a large value.
 import { readFile } from "node:fs/promises";
-import { isConnected, type Socket, socketOf } from "@cleatkv/lock/internal";
 import type { NatsConnection } from "@nats-io/transport-node";
+import { isConnected, type Socket, socketOf } from "./portable/private.js";
 
 export const pingInterval = 750;
 const silenceMax = 2500;

@@ -4,14 +4,11 @@ import { once } from "node:events";
 import { createServer } from "node:net";
 import { it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, connect, LockError } from "@cleatkv/client";
-import { LockError as LockPackageError } from "@cleatkv/lock";
+import { Client, connect } from "@cleatkv/client";
 import { connect as natsConnect } from "@nats-io/transport-node";
 import { client, collect, fresh, login, long, reject, until } from "./support.mjs";
 
 const url = process.env.NATS_URL;
-
-it("shares its error with the lock package", () => assert.equal(LockError, LockPackageError));
 
 it("writes with conditions", async (t) => {
   const { b } = await fresh(t);

@@ -1,9 +1,9 @@
-// Each test fails if the official client changes a private name that js/src/private.ts uses.
+// Each test fails if the official client changes a private name that src/portable/private.ts uses.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createConnection, createServer } from "node:net";
 import { it } from "node:test";
-import { dropStaleSockets, isConnected, optionsOf, socketOf, steerReconnects } from "@cleatkv/lock/internal";
+import { dropStaleSockets, isConnected, optionsOf, socketOf, steerReconnects } from "../node_modules/@cleatkv/client/dist/portable/private.js";
 import { connect } from "@nats-io/transport-node";
 import { login, until } from "./support.mjs";
 

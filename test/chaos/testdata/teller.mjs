@@ -2,9 +2,9 @@
 // Usage: node teller.mjs URL COUNTER
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
-import { update, withLock } from "../../../clients/js/dist/index.js";
+import { update, withLock } from "../../../clients/js/index.js";
 
-const { connect } = createRequire(new URL("../../../clients/js/", import.meta.url))("@nats-io/transport-node");
+const { connect } = createRequire(new URL("../../../clients/js-client/", import.meta.url))("@nats-io/transport-node");
 const [servers, counter] = process.argv.slice(2);
 const nc = await connect({ servers, maxReconnectAttempts: -1, ignoreAuthErrorAbort: true, pingInterval: 1000, timeout: 2000 });
 

@@ -2,9 +2,9 @@
 import { appendFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
-import { lock } from "../../../clients/js/dist/index.js";
+import { lock } from "../../../clients/js/index.js";
 
-const { connect } = createRequire(new URL("../../../clients/js/", import.meta.url))("@nats-io/transport-node");
+const { connect } = createRequire(new URL("../../../clients/js-client/", import.meta.url))("@nats-io/transport-node");
 const env = process.env;
 const nc = await connect({
   servers: env.NATS_URL.split(","), user: env.NATS_USER, pass: env.NATS_PASSWORD, tls: env.NATS_CA && { caFile: env.NATS_CA },

@@ -5,7 +5,7 @@ import { leaveIfCutOff, requireMovable } from "./failover.js";
 import { dropStaleSockets } from "./private.js";
 import type { Fields } from "./values.js";
 
-/** Connection is the part of the official client that a Bucket uses. */
+/** Connection is the part of the official client that a BucketApi uses. */
 export type Connection = Pick<NatsConnection, "info" | "isClosed" | "isDraining" | "publish" | "reconnect" | "request">;
 
 /** BucketOptions says how a bucket is reached. */
@@ -145,8 +145,8 @@ export function headersOf(fields: Fields): MsgHdrs {
   return all;
 }
 
-/** Bucket is a bucket in a JetStream domain, as reached through one connection. */
-export class Bucket {
+/** BucketApi is a bucket in a JetStream domain, as reached through one connection. */
+export class BucketApi {
   readonly api: string;
   readonly switchServers: boolean;
   readonly writePrefix: string;

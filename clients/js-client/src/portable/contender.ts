@@ -1,5 +1,5 @@
 // The lock requests of one contender; see "Lock requests" in cleat's docs/protocol.md.
-import { type ApiReply, type Bucket, retryPause, temporary } from "./bucket.js";
+import { type ApiReply, type BucketApi, retryPause, temporary } from "./api.js";
 import { LockError, type LockErrorCode } from "./errors.js";
 
 /** Reply has the fields of all replies that a contender reads. */
@@ -41,7 +41,7 @@ export class Contender {
   #joined = false;
   #unserved = 0; // acquires without a responder, although the bucket answered
 
-  constructor(readonly bucket: Bucket, readonly key: string, readonly ttl: number) {
+  constructor(readonly bucket: BucketApi, readonly key: string, readonly ttl: number) {
     bucket.subject(key); // It refuses an invalid key.
     this.name = `${bucket.name} > ${key}`;
   }

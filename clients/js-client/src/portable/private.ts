@@ -1,4 +1,4 @@
-// Every use of the official client's private names. js-client/test/private.test.mjs fails when one of them changes.
+// Every use of the official client's private names. test/private.test.mjs fails when one of them changes.
 import type { ConnectionOptions, NatsConnection, Server } from "@nats-io/nats-core";
 
 /** Socket is the part of Node's net.Socket that the packages use. */

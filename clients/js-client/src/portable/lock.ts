@@ -1,5 +1,5 @@
 // A held lock, and its acquisition.
-import { type Ack, actualRevision, type Bucket, type BucketOptions, incompleteBatch, type Step, wrongRevision } from "./bucket.js";
+import { type Ack, actualRevision, type BucketApi, type BucketOptions, incompleteBatch, type Step, wrongRevision } from "./api.js";
 import { Contender, type Grant } from "./contender.js";
 import { LockError, unlessAborted, withAnySignal } from "./errors.js";
 import { Outcome } from "./outcome.js";
@@ -164,7 +164,7 @@ export class Lock {
 }
 
 /** acquire returns null if `once` finds the lock taken. */
-export async function acquire(bucket: Bucket, key: string, options: LockOptions, once: boolean): Promise<Lock | null> {
+export async function acquire(bucket: BucketApi, key: string, options: LockOptions, once: boolean): Promise<Lock | null> {
   const { ttl = 10_000, timeout = once ? ttl : Infinity, value = "", signal } = options;
   checkTTL(ttl, timerMax);
   if (!(timeout > 0 && (timeout <= timerMax || timeout === Infinity))) {

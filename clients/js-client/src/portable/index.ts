@@ -1,10 +1,11 @@
 // Distributed locks with fencing tokens, and transactions, on a cleat server.
+/// <reference lib="esnext.disposable" preserve="true" />
 import type { NatsConnection } from "@nats-io/nats-core";
-import { Bucket, type BucketOptions } from "./bucket.js";
+import { BucketApi, type BucketOptions } from "./api.js";
 import { acquire, Lock, type LockOptions } from "./lock.js";
 import { Update, type UpdateOptions, type Work } from "./transaction.js";
 
-export type { BucketOptions } from "./bucket.js";
+export type { BucketOptions } from "./api.js";
 export { LockError, type LockErrorCode } from "./errors.js";
 export type { Transaction, UpdateOptions } from "./transaction.js";
 export type { Entry, PutOptions } from "./values.js";
@@ -23,12 +24,12 @@ export async function withLock<T>(
 
 /** lock waits for a lock, in order of arrival. The caller must release it. */
 export async function lock(nc: NatsConnection, bucket: string, key: string, options: LockOptions = {}): Promise<Lock> {
-  return (await acquire(new Bucket(nc, bucket, options), key, options, false))!; // Only a single attempt returns null.
+  return (await acquire(new BucketApi(nc, bucket, options), key, options, false))!; // Only a single attempt returns null.
 }
 
 /** tryLock is like lock, but returns null if the lock is taken. */
 export async function tryLock(nc: NatsConnection, bucket: string, key: string, options: LockOptions = {}): Promise<Lock | null> {
-  return acquire(new Bucket(nc, bucket, options), key, options, true);
+  return acquire(new BucketApi(nc, bucket, options), key, options, true);
 }
 
 /**
@@ -39,5 +40,5 @@ export async function tryLock(nc: NatsConnection, bucket: string, key: string, o
 export async function update<T>(
   nc: NatsConnection, bucket: string, work: Work<T>, options: UpdateOptions & BucketOptions = {},
 ): Promise<T> {
-  return new Update(new Bucket(nc, bucket, options)).run(work, options);
+  return new Update(new BucketApi(nc, bucket, options)).run(work, options);
 }

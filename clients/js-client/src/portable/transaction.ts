@@ -1,7 +1,7 @@
 // Optimistic transactions: read, compute, and commit only if nothing that was read has changed.
 import {
-  type Ack, actualRevision, type Bucket, incompleteBatch, leaseEnded, type Reading, retryPause, settled, type Step, type Stored, wrongRevision,
-} from "./bucket.js";
+  type Ack, actualRevision, type BucketApi, incompleteBatch, leaseEnded, type Reading, retryPause, settled, type Step, type Stored, wrongRevision,
+} from "./api.js";
 import { LockError, Unavailable, unlessAborted } from "./errors.js";
 import { checkOptions, encode, type Entry, type Fields, int64, leaseHeader, lifetime, type PutOptions, StoredEntry, ttlHeader } from "./values.js";
 
@@ -67,7 +67,7 @@ class Run implements Transaction {
   /** adding counts the calls of add that have yet to write. A commit without them would be partial. */
   adding = 0;
 
-  constructor(readonly bucket: Bucket, readonly reading: Reading, readonly fence: Fence | undefined, readonly signal: AbortSignal) {}
+  constructor(readonly bucket: BucketApi, readonly reading: Reading, readonly fence: Fence | undefined, readonly signal: AbortSignal) {}
 
   async get(key: string): Promise<Entry | null> {
     try {
@@ -175,7 +175,7 @@ export class Update {
   #conflicts = 0;
   #incomplete = 0;
 
-  constructor(readonly bucket: Bucket, readonly fence?: Fence) {}
+  constructor(readonly bucket: BucketApi, readonly fence?: Fence) {}
 
   async run<T>(work: Work<T>, { timeout = Infinity, signal = new AbortController().signal }: UpdateOptions): Promise<T> {
     if (!(timeout > 0)) throw new LockError("invalid", `invalid timeout ${timeout}: use milliseconds above 0`);

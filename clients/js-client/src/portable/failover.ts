@@ -1,6 +1,6 @@
 // Moves a connection away from a server that cannot serve it.
 import type { Msg } from "@nats-io/nats-core";
-import type { Connection } from "./bucket.js";
+import type { Connection } from "./api.js";
 import { LockError } from "./errors.js";
 import { optionsOf } from "./private.js";
 
