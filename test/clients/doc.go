@@ -7,7 +7,11 @@
 //	get KEY, touch KEY   the value's size, or -1
 //	put KEY SIZE
 //	incr KEY             the new number
+//	flood KEY            starts ten writers, each of which increments KEY and commits a transaction on KEY.N, in turn
+//	ebb                  stops them; the number of increments, or the first error
 //	view FILTER          opens and closes another view
 //	close                closes the first view
 //	status               whether it holds the lock, its server, and what its view has shown since the last status
+//
+// If it cannot connect, it prints that error as its only reply. The flag -programs selects languages.
 package clients

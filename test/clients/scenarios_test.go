@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -17,17 +18,24 @@ import (
 
 	"github.com/cleatkv/cleat/test/effort"
 	"github.com/cleatkv/cleat/test/process"
+	"github.com/cleatkv/cleat/test/wait"
 )
 
-// limited is a user who may not use the keys below "secret.".
-const limited = "limited"
+const (
+	limited = "limited" // a user who may not use the keys below "secret."
+	partial = "partial" // a user whom the first server does not know
+)
 
 // TestScenarios uses a cluster from "cleat init", with TLS and passwords.
 func TestScenarios(t *testing.T) {
 	commands := programs(t)
-	c := process.Start(t, process.Options{Networked: true, Edit: func(_ *process.Server, text string) string {
+	c := process.Start(t, process.Options{Networked: true, Edit: func(s *process.Server, text string) string {
 		grants := `kv: [{ bucket: "*", allow: [read, write] }, { bucket: "*", keys: "secret.>", deny: [read, write] }]`
-		return strings.Replace(text, "{ user: app,", "{ user: "+limited+", password: $HASH_app, "+grants+" }\n{ user: app,", 1)
+		users := "{ user: " + limited + ", password: $HASH_app, " + grants + " }\n"
+		if !strings.HasSuffix(s.Name, "-1") {
+			users += "{ user: " + partial + `, password: $HASH_app, kv: [{ bucket: "*", allow: [read, write] }] }` + "\n"
+		}
+		return strings.Replace(text, "{ user: app,", users+"{ user: app,", 1)
 	}})
 	for _, scenario := range []struct {
 		name string
@@ -35,6 +43,7 @@ func TestScenarios(t *testing.T) {
 	}{
 		{"denied-key", deniedKey}, {"view-model", viewModel}, {"recreated-bucket", recreatedBucket}, {"restore", restore},
 		{"slow-link", slowLink}, {"kill", kill}, {"hang", hang}, {"partition", partition},
+		{"planned-stop", plannedStop}, {"wrong-password", wrongPassword}, {"refusing-server", refusingServer},
 	} {
 		t.Run(scenario.name, func(t *testing.T) { scenario.run(newWorld(t, c, commands, scenario.name)) })
 	}
@@ -155,6 +164,45 @@ func kill(w *world) {
 	leader := w.leader()
 	w.startAt(leader)
 	w.survive(w.Servers[leader].Kill, func() { must(w.t, w.Servers[leader].Launch()) })
+}
+
+// plannedStop stops the programs' server while each has ten writes in flight, a view and a lock. No write may fail.
+func plannedStop(w *world) {
+	server := w.leader()
+	if *seed%2 == 0 {
+		server = (server + 1) % len(w.Servers)
+	}
+	w.startAt(server)
+	counts := func() state { return w.stored("flood.*") }
+	progress := func(before state) error {
+		return wait.Poll(wait.Timeout, wait.Holds(func() bool {
+			now := counts()
+			return !slices.ContainsFunc(w.apps, func(a *app) bool { return now["flood."+a.name] == before["flood."+a.name] })
+		}))
+	}
+	w.each(func(a *app) error { return a.ask("flood", "flood."+a.name).err() })
+	must(w.t, progress(nil))
+	must(w.t, w.Servers[server].Stop())
+	defer func() { must(w.t, w.Servers[server].Launch()) }()
+	stalled := progress(counts())
+	results := map[string]*reply{}
+	for _, a := range w.apps {
+		results[a.name] = new(reply)
+	}
+	w.each(func(a *app) error {
+		*results[a.name] = a.ask("ebb")
+		return results[a.name].err()
+	})
+	must(w.t, stalled)
+	for key, count := range counts() {
+		if want := results[strings.TrimPrefix(key, "flood.")].Number; count != strconv.Itoa(want) {
+			w.t.Errorf("%s is %s after %d increments", key, count, want)
+		}
+	}
+	w.commit(state{"data.a": "after"})
+	w.awaitViews()
+	w.awaitMembers()
+	w.requireLocks()
 }
 
 func partition(w *world) {

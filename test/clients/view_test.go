@@ -19,7 +19,7 @@ import (
 	"github.com/cleatkv/cleat/test/wait"
 )
 
-var seed = flag.Uint64("seed", 1, "the seed of the scenario view-model")
+var seed = flag.Uint64("seed", 1, "the seed of the scenario view-model; with an even one, planned-stop stops a follower")
 
 // viewModel changes and removes keys in every way, while connections break. Each snapshot of each view must be a state that the
 // bucket has had, in order, and the last one must be that of the servers.

@@ -5,12 +5,14 @@ package clients
 import (
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -33,6 +35,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
+var only = flag.String("programs", "", "run only the programs whose names match this regular expression, such as js")
+
 // programs returns the command of each language's program.
 func programs(t *testing.T) map[string][]string {
 	root, err := process.Root()
@@ -52,11 +56,13 @@ func programs(t *testing.T) map[string][]string {
 	}
 	_, err = process.Output(exec.Command("go", "build", "-o", filepath.Join(dir, "app"), "testdata/app.go"))
 	must(t, err)
-	return map[string][]string{
+	commands := map[string][]string{
 		"go":     {filepath.Join(dir, "app")},
 		"js":     {"node", filepath.Join(dir, "app.mjs")},
 		"python": {python, "-B", filepath.Join(dir, "app.py")},
 	}
+	maps.DeleteFunc(commands, func(name string, _ []string) bool { return !regexp.MustCompile(*only).MatchString(name) })
+	return commands
 }
 
 // state has the keys below "data.", and their values.
@@ -104,7 +110,7 @@ func (w *world) eventually(what string, request func(context.Context) error) {
 
 func (w *world) create() {
 	w.eventually("the bucket is created", func(ctx context.Context) error {
-		_, err := w.js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: w.name, Replicas: 3, LimitMarkerTTL: time.Second,
+		_, err := w.js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: w.name, Replicas: len(w.Servers), LimitMarkerTTL: time.Second,
 			Metadata: map[string]string{"cleat.compact_after": ""}}) // That default forbids a stream purge of a live key.
 		return err
 	})
@@ -163,6 +169,11 @@ func (w *world) stored(filter string) (values state) {
 
 // start starts the programs, and waits until they answer. urls is called for each.
 func (w *world) start(user string, urls func() string) {
+	w.launch(user, urls)
+	w.each(func(a *app) error { return a.ask("status").err() })
+}
+
+func (w *world) launch(user string, urls func() string) {
 	// The short form shares its machine with other tests, so only the long one has the default TTL.
 	ttl := effort.Pick("40", "10")
 	for name, command := range w.programs {
@@ -178,7 +189,6 @@ func (w *world) start(user string, urls func() string) {
 		end.Close()
 		w.apps = append(w.apps, &app{name: name, input: input, output: output, replies: json.NewDecoder(output)})
 	}
-	w.each(func(a *app) error { return a.ask("status").err() })
 }
 
 // startAt starts the programs on one server.

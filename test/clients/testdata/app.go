@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -18,6 +19,48 @@ import (
 
 	"github.com/cleatkv/cleat/cleatkv"
 )
+
+// flood has ten writers.
+type flood struct {
+	results    [10]chan error
+	stopped    atomic.Bool
+	increments atomic.Int64
+}
+
+func (f *flood) start(b *cleatkv.Bucket, key string) {
+	for i := range f.results {
+		f.results[i] = make(chan error)
+		go func() { f.results[i] <- f.write(b, key, i) }()
+	}
+}
+
+func (f *flood) write(b *cleatkv.Bucket, key string, writer int) error {
+	for !f.stopped.Load() {
+		if _, err := call(b, []string{"incr", key}); err != nil {
+			return err
+		}
+		f.increments.Add(1)
+		if _, err := call(b, []string{"put", key + "." + strconv.Itoa(writer), "1"}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *flood) stop() (increments int64, err error) {
+	f.stopped.Store(true)
+	for _, result := range f.results {
+		err = errors.Join(err, <-result)
+	}
+	return f.increments.Load(), err
+}
+
+func result(number int64, err error) map[string]any {
+	if err != nil {
+		return map[string]any{"code": codeOf(err), "error": err.Error()}
+	}
+	return map[string]any{"number": number}
+}
 
 func call(b *cleatkv.Bucket, words []string) (number int64, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
@@ -60,7 +103,7 @@ func codeOf(err error) string {
 		return "unknown"
 	case errors.Is(err, cleatkv.ErrUnavailable):
 		return "timeout"
-	case errors.Is(err, cleatkv.ErrDenied):
+	case errors.Is(err, cleatkv.ErrDenied), errors.Is(err, nats.ErrAuthorization):
 		return "refused"
 	}
 	return "other"
@@ -73,7 +116,11 @@ func main() {
 	if ca := os.Getenv("NATS_CA"); ca != "" {
 		options = append(options, nats.RootCAs(ca), nats.UserInfo(os.Getenv("NATS_USER"), os.Getenv("NATS_PASSWORD")))
 	}
-	nc := must(nats.Connect(os.Getenv("NATS_URL"), options...))
+	nc, err := nats.Connect(os.Getenv("NATS_URL"), options...)
+	if err != nil {
+		must(0, json.NewEncoder(os.Stdout).Encode(result(0, err)))
+		return
+	}
 	var opening []cleatkv.OpenOption
 	if os.Args[1] != "slow-link" { // It would leave a server whose renewals wait behind a slow write for 2.5 s.
 		opening = append(opening, cleatkv.SwitchServers())
@@ -97,9 +144,10 @@ func main() {
 			mu.Unlock()
 		}
 	}()
+	var writes flood
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
 		reply := map[string]any{}
-		switch input.Text() {
+		switch words := strings.Fields(input.Text()); words[0] {
 		case "status":
 			reply["held"], reply["server"] = lock.Context().Err() == nil, nc.ConnectedAddr()
 			if err := view.Err(); err != nil {
@@ -110,12 +158,12 @@ func main() {
 			mu.Unlock()
 		case "close":
 			view.Close()
+		case "flood":
+			writes.start(b, words[1])
+		case "ebb":
+			reply = result(writes.stop())
 		default:
-			number, err := call(b, strings.Fields(input.Text()))
-			reply["number"] = number
-			if err != nil {
-				reply["code"], reply["error"] = codeOf(err), err.Error()
-			}
+			reply = result(call(b, words))
 		}
 		must(0, json.NewEncoder(os.Stdout).Encode(reply))
 	}

@@ -6,7 +6,11 @@ import { connect, LockError } from "@cleatkv/client";
 const { NATS_URL = "", NATS_CA: caFile, NATS_USER: user, NATS_PASSWORD: pass } = process.env;
 const [bucket, name, seconds] = process.argv.slice(2);
 const ttl = Number(seconds) * 1000;
-const client = await connect(NATS_URL, { noRandomize: true, timeout: 30_000, ...caFile ? { tls: { caFile }, user, pass } : {} });
+const client = await connect(NATS_URL, { noRandomize: true, timeout: 30_000, ...caFile ? { tls: { caFile }, user, pass } : {} })
+  .catch((error) => {
+    console.log(JSON.stringify({ code: error.code, error: error.message }));
+    process.exit(1);
+  });
 const b = await client.bucket(bucket);
 await b.register(`members.${name}`, name, { ttl });
 const view = await b.view("data.>");
@@ -18,10 +22,34 @@ void (async () => {
   for await (const snapshot of view) shown.push(Object.fromEntries(Array.from(snapshot, ([key, entry]) => [key, entry.string()])));
 })();
 
+/** @type {Promise<PromiseSettledResult<void>[]> | undefined} */
+let writers;
+let [flooding, increments] = [true, 0];
+
+/** @param {string} key */
+function flood(key) {
+  writers = Promise.allSettled(Array.from({ length: 10 }, async (_, i) => {
+    for (;;) {
+      await b.increment(key);
+      increments++;
+      await b.update((tx) => tx.put(`${key}.${i}`, "v"));
+      if (!flooding) return;
+    }
+  }));
+}
+
+async function ebb() {
+  flooding = false;
+  for (const result of await writers ?? []) if (result.status === "rejected") throw result.reason;
+  return increments;
+}
+
 /** @param {string[]} words */
 async function call([verb, key, size]) {
   if (verb === "put") return b.put(key, new Uint8Array(Number(size)));
   if (verb === "close") return view.close();
+  if (verb === "flood") return flood(key);
+  if (verb === "ebb") return ebb();
   if (verb === "incr") return b.increment(key);
   if (verb === "view") return (await b.view(key)).close();
   return (await (verb === "get" ? b.get(key) : b.touch(key)))?.value.length ?? -1;

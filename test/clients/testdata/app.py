@@ -11,8 +11,33 @@ import cleatkv
 
 CODES = {cleatkv.OutcomeUnknown: "unknown", cleatkv.Timeout: "timeout", cleatkv.Denied: "refused"}
 
+writers: list[asyncio.Task[int]] = []
+ebbing = asyncio.Event()
 
-async def call(b: cleatkv.Bucket, verb: str, key: str, size: str = "") -> int:
+
+async def write(b: cleatkv.Bucket, key: str, number: int) -> int:
+    async def put(tx: cleatkv.Transaction) -> None:
+        tx.put(f"{key}.{number}", "v")
+
+    increments = 0
+    while not ebbing.is_set():
+        await b.increment(key)
+        await b.update(put)
+        increments += 1
+    return increments
+
+
+def failure(error: cleatkv.Error) -> dict[str, Any]:
+    return {"code": CODES.get(type(error), "other"), "error": str(error)}
+
+
+async def call(b: cleatkv.Bucket, verb: str, key: str = "", size: str = "") -> int:
+    if verb == "flood":
+        writers.extend(asyncio.create_task(write(b, key, number)) for number in range(10))
+        return 0
+    if verb == "ebb":
+        ebbing.set()
+        return sum(await asyncio.gather(*writers))
     if verb == "put":
         return await b.put(key, bytes(int(size)))
     if verb == "incr":
@@ -61,10 +86,13 @@ async def main(bucket: str, name: str, ttl: int) -> None:
             try:
                 reply = {"number": await call(b, *words)}
             except cleatkv.Error as error:
-                reply = {"code": CODES.get(type(error), "other"), "error": str(error)}
+                reply = failure(error)
         print(json.dumps(reply), flush=True)
     for task in tasks:
         task.cancel()
 
 
-asyncio.run(main(sys.argv[1], sys.argv[2], int(sys.argv[3])))
+try:
+    asyncio.run(main(sys.argv[1], sys.argv[2], int(sys.argv[3])))
+except cleatkv.Error as error:
+    print(json.dumps(failure(error)))
