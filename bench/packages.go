@@ -5,28 +5,75 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"log"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"time"
 
+	"github.com/cleatkv/cleat/test/port"
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// packageLanguage is a language whose package is compared with its official client, by a program in the directory packages.
-type packageLanguage struct {
-	title, interpreter, program string
+// packageStep is one run of a program in the directory packages. Its arguments are the URL, the bucket, the step's name and the
+// seconds, and it prints its packageFigures. A step that needs Redis finds it in REDIS_URL.
+type packageStep struct {
+	name, program string
+	redis         bool
+	rows          []packageRow
 }
 
-var packageLanguages = []packageLanguage{{"Python", "bin/venv/bin/python3", "main.py"}, {"JavaScript", "node", "main.mjs"}}
+type packageRow struct {
+	title  string
+	metric metric
+}
+
+// packageFigures is the JSON that a program prints. CPU times are the microseconds of its process for one operation.
+type packageFigures struct {
+	Speedup, Revisions      float64
+	CPU, RivalCPU           float64
+	Requests, RivalRequests float64
+}
+
+// packageLanguage is a language whose package is compared with its official client, and with those of Redis.
+type packageLanguage struct {
+	title, interpreter string
+	steps              []packageStep
+}
+
+var packageLanguages = []packageLanguage{
+	{"Python", "bin/venv/bin/python3", officialSteps("main.py")},
+	{"JavaScript", "node", officialSteps("main.mjs")},
+}
+
+func officialSteps(program string) []packageStep {
+	return []packageStep{
+		{"get", program, false, []packageRow{{"gets, times the official client's speed", speedup}}},
+		{"put", program, false, []packageRow{{"puts, times its speed", speedup}}},
+		{"view", program, false, []packageRow{{"load of a view, times the speed of its watch", speedup}}},
+		{"session", program, false, []packageRow{{"requests for 50 touches of a session at once", requests}, {"revisions that they store", revisions}}},
+	}
+}
+
+// adapterStep compares an operation of a framework's adapter with that of its adapter for Redis.
+func adapterStep(name, program, operation string) packageStep {
+	return packageStep{name, program, true, []packageRow{
+		{operation + ", CPU in µs", clientCPU},
+		{operation + ", CPU as a ratio to the Redis adapter", clientCPURatio},
+		{operation + ", requests", requests},
+		{operation + ", requests of the Redis adapter", rivalRequests},
+	}}
+}
 
 // packagesWorkload needs "make deps".
 func packagesWorkload() *workload {
 	w := &workload{name: "packages", servers: 3, keys: keySpace, without: append([]kind{baseline}, peers...)}
 	for _, l := range packageLanguages {
-		for _, name := range []string{"get", "put", "view", "session"} {
-			w.steps = append(w.steps, step{l.title + "-" + name, func(t *trial) (metrics, error) { return l.measure(t, name) }})
+		for _, s := range l.steps {
+			w.steps = append(w.steps, step{l.title + "-" + s.name, func(t *trial) (metrics, error) { return l.measure(t, s) }})
 		}
 	}
 	return w
@@ -35,18 +82,16 @@ func packagesWorkload() *workload {
 func packagesTable() table {
 	t := table{name: "packages"}
 	for _, l := range packageLanguages {
-		step := "packages/" + l.title
-		t.rows = append(t.rows,
-			newRow(l.title+": gets, times the official client's speed", step+"-get", speedup),
-			newRow(l.title+": puts, times its speed", step+"-put", speedup),
-			newRow(l.title+": load of a view, times the speed of its watch", step+"-view", speedup),
-			newRow(l.title+": requests for 50 touches of a session at once", step+"-session", requests),
-			newRow(l.title+": revisions that they store", step+"-session", revisions))
+		for _, s := range l.steps {
+			for _, r := range s.rows {
+				t.rows = append(t.rows, newRow(l.title+": "+r.title, "packages/"+l.title+"-"+s.name, r.metric))
+			}
+		}
 	}
 	return t
 }
 
-func (l packageLanguage) measure(t *trial, name string) (metrics, error) {
+func (l packageLanguage) measure(t *trial, s packageStep) (metrics, error) {
 	dir, err := os.MkdirTemp(t.cluster.dir, "packages")
 	if err == nil {
 		err = installPackages(t.root, dir)
@@ -54,21 +99,62 @@ func (l packageLanguage) measure(t *trial, name string) (metrics, error) {
 	if err != nil {
 		return nil, err
 	}
+	env := append(os.Environ(), "PYTHONPATH="+filepath.Join(t.root, "clients/python/src"))
+	if s.redis {
+		redis, address, err := startRedis(dir)
+		if errors.Is(err, exec.ErrNotFound) {
+			log.Printf("%s-%s is skipped, because redis-server is not installed", l.title, s.name)
+			return metrics{}, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		defer redis.Kill()
+		env = append(env, "REDIS_URL=redis://"+address)
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	interpreter := l.interpreter
 	if filepath.Base(interpreter) != interpreter {
 		interpreter = filepath.Join(t.root, interpreter)
 	}
-	cmd := exec.CommandContext(ctx, interpreter, filepath.Join(dir, l.program), t.cluster.clients[0], bucket, name, fmt.Sprint(t.length.Seconds()))
-	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(t.root, "clients/python/src"))
+	cmd := exec.CommandContext(ctx, interpreter, filepath.Join(dir, s.program), t.cluster.clients[0], bucket, s.name, fmt.Sprint(t.length.Seconds()))
+	cmd.Env = env
 	out, err := process.Output(cmd)
 	if err != nil {
 		return nil, fmt.Errorf("run the %s program, which needs make deps: %w", l.title, err)
 	}
-	var figures struct{ Speedup, Requests, Revisions float64 }
-	err = json.Unmarshal([]byte(out), &figures)
-	return metrics{speedup: figures.Speedup, requests: figures.Requests, revisions: figures.Revisions}, err
+	var f packageFigures
+	err = json.Unmarshal([]byte(out), &f)
+	m := metrics{speedup: f.Speedup, revisions: f.Revisions, clientCPU: f.CPU, requests: f.Requests, rivalRequests: f.RivalRequests}
+	if f.RivalCPU > 0 {
+		m[clientCPURatio] = f.CPU / f.RivalCPU
+	}
+	return m, err
+}
+
+// startRedis starts a server without persistence on loopback. Only its clients are measured.
+func startRedis(dir string) (s server, address string, err error) {
+	number, err := port.Take()
+	if err != nil {
+		return s, "", err
+	}
+	s, err = startServer([]string{"redis-server", "--bind", "127.0.0.1", "--port", fmt.Sprint(number), "--save", ""}, dir, filepath.Join(dir, "redis.log"), 0)
+	if err != nil {
+		return s, "", err
+	}
+	address = fmt.Sprint("127.0.0.1:", number)
+	err = s.Poll(time.Minute, func() error {
+		conn, err := net.Dial("tcp", address)
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
+	if err != nil {
+		s.Kill()
+	}
+	return s, address, err
 }
 
 // installPackages copies the programs to a directory in which Node.js finds their imports.
