@@ -42,8 +42,7 @@ func (s *Stream) KeyCounts() *api.KeyCounts {
 	return m.KeyCounts()
 }
 
-// indexMarkers starts to read a bucket's stored markers in the background, unless they are known. Until then, the first
-// overwrite of a key makes the leader refuse its purge; see stream.Stream.GuardKeyPurge.
+// indexMarkers starts to read a bucket's stored markers in the background, unless they are known.
 func (s *Stream) indexMarkers() {
 	m := s.Machine()
 	if m == nil || !kv.IsBucket(s.Name()) || m.MarkersIndexed() || s.c.Ctx.Err() != nil || !s.markers.indexing.CompareAndSwap(false, true) {

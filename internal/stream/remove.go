@@ -12,6 +12,7 @@ import (
 // remove removes one message, if it is there.
 func (a *apply) remove(seq uint64, subj string, why reason) (err error) {
 	a.unaccount(seq)
+	a.indexSuperseded(seq, subj)
 	var ok bool
 	if t := a.retainer; t != nil {
 		ok, err = t.remove(seq, t.Tx.Remove, 0, why.keyEnd)
@@ -203,6 +204,7 @@ func (a *apply) delete(d Delete, r *Result) error {
 	}
 	if d.Erase {
 		a.unaccount(seq)
+		a.indexSuperseded(seq, subj)
 		if _, err := a.tx.Erase(seq); err != nil {
 			return fmt.Errorf("stream: erase message %d: %w", seq, err)
 		}
