@@ -183,7 +183,7 @@ func TestClusterCheckWarnsOfSplitStore(t *testing.T) {
 		cmd.Env = []string{"HOME=" + t.TempDir()}
 		out, _ := cmd.CombinedOutput()
 		outputs[name] = string(out)
-		equal(t, "exit code of "+name, cmd.ProcessState.ExitCode(), map[bool]int{true: 0, false: 1}[name == "-t"])
+		equal(t, "exit code of "+name, cmd.ProcessState.ExitCode(), 1)
 	}
 	for name, text := range outputs {
 		if !strings.Contains(text, "will_extend") || !strings.Contains(text, "gateway") || strings.Count(text, "same lock") != 2 {

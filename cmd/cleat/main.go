@@ -203,7 +203,7 @@ func serverMain(exe string, args []string) int {
 		if err := c.RouteCertificateError(); err != nil {
 			return fail(exe, err)
 		}
-		return checked(exe, c)
+		return checked(exe, c, c.Hazards)
 	}
 	if c, err = node.ChooseDefaults(f, c); err != nil {
 		return fail(exe, err)
@@ -228,13 +228,13 @@ func unrecognizedCommand(exe, word string) error {
 	return errors.New(text)
 }
 
-// checked reports on a configuration that could be read.
-func checked(exe string, c *config.Config) int {
-	if len(c.Misuses) > 0 {
-		return fail(exe, errors.New(strings.Join(c.Misuses, "\n")))
-	}
+// checked reports on a configuration that could be read. hazards are those of the file that is to be used.
+func checked(exe string, c *config.Config, hazards []string) int {
 	for _, w := range node.Warnings(c) {
 		fmt.Fprintf(cli.Stderr, "%s: warning: %s\n", exe, w)
+	}
+	if refused := slices.Concat(c.Misuses, hazards); len(refused) > 0 {
+		return fail(exe, errors.New(strings.Join(refused, "\n")))
 	}
 	fmt.Fprintf(cli.Stderr, "%s: configuration file %s is valid (%s)\n", exe, c.File, c.Digest)
 	return 0

@@ -31,7 +31,7 @@ func testReload(exe string, f config.Flags, c *config.Config) int {
 		fail(exe, err)
 		return exitNeedsRestart
 	}
-	code := checked(exe, c)
+	code := checked(exe, c, next.Hazards) // The change may be the one that removes a hazard.
 	if code == 0 {
 		fmt.Fprintf(cli.Stderr, "%s: configuration file %s can be reloaded\n", exe, next.File)
 	}

@@ -94,7 +94,8 @@ func (l *loader) finishCluster() {
 		l.warn(value{}, "kv.min_replicas has no effect on a standalone server, where every bucket has one replica")
 	}
 	if c := &l.cfg.Cluster; len(c.Routes) > 0 && !c.Enabled() {
-		l.warn(value{}, "cluster.routes is set, but this server is standalone because it has no cluster port: set cluster.port, for example to 6222")
+		l.hazard(value{}, "cluster.routes is set, but this server is standalone because it has no cluster port: "+
+			"set cluster.port, for example to 6222, pass --cluster, or remove the routes")
 	}
 }
 

@@ -28,6 +28,7 @@ type Config struct {
 
 	Warnings []string // known fields without effect in this server; to be logged at start
 	Misuses  []string // values nats-server warns about; to be logged at start, and -t refuses them
+	Hazards  []string // settings that put data or access at risk by having no effect; logged at start, and -t refuses them
 
 	// SplitStore names the unimplemented settings that were meant to join JetStream across clusters. See SplitStoreWarning.
 	SplitStore []string

@@ -7,7 +7,7 @@
 // tests; nothing else here depends on it.
 //
 // It promises that a file nats-server accepts is accepted, and means the same, or that the difference
-// is said: a field without effect in this server is listed in Config.Warnings, a field whose absence
+// is said: a field without effect in this server is listed in Config.Warnings or Config.Hazards, a field whose absence
 // would weaken security or durability is an error. Unknown names are errors with their place in the
 // file. All errors of a file are reported together, in nats-server's words where it has some;
 // testdata/load holds both side by side.

@@ -11,6 +11,7 @@ type HTTPAPI struct {
 	Host           string
 	Port           int // 0: the API is off
 	AllowedOrigins []string
+	Optional       bool // the address is from an earlier kv block, so the server starts even if it is unavailable
 }
 
 func (c *Config) checkHTTPAPI() error {

@@ -218,14 +218,19 @@ func (l leafReader) remote(v value) (*LeafRemote, bool) {
 		"jetstream_cluster_migrate js_cluster_migrate":                                                           l.ignore("this server keeps its bucket leaderships when the remote is unreachable"),
 		"proxy": func(value) { proxy = true },
 	}, unknownField)
+	ignored := l.hazard
+	if r.Disabled { // It would not connect anyway.
+		ignored = l.warn
+	}
 	switch {
 	case len(l.errs) > before:
 		return nil, false
 	case webSocket:
-		l.warn(v, "a leafnodes remote is ignored in this server: leaf node connections over WebSocket are not supported; use the remote server's leafnodes port")
+		ignored(v, "a leafnodes remote is ignored in this server: leaf node connections over WebSocket are not supported; use the remote server's leafnodes port")
 		return nil, false
 	case proxy:
-		l.warn(v, "a leafnodes remote is ignored in this server: proxies are not supported, and a direct connection would bypass the proxy")
+		ignored(v, "a leafnodes remote is ignored in this server: proxies are not supported, and a direct connection would bypass the proxy; "+
+			"remove proxy to connect directly")
 		return nil, false
 	case len(r.URLs) == 0:
 		l.fail(v, "a leafnodes remote needs a url")

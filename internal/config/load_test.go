@@ -41,6 +41,9 @@ func TestLoad(t *testing.T) {
 			var out strings.Builder
 			fmt.Fprintln(&out, ours)
 			if c != nil {
+				for _, h := range c.Hazards {
+					fmt.Fprintln(&out, "hazard:", clean(h))
+				}
 				for _, w := range c.Warnings {
 					fmt.Fprintln(&out, "warning:", clean(w))
 				}

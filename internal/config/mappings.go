@@ -98,7 +98,7 @@ var accountHashCall = regexp.MustCompile(`(?i)\{\{\s*account-hash[a-z-]*\s*\(\s*
 func (r *reader) warnOfAccountHashes(v value) {
 	text, _ := v.raw.(string)
 	if call := accountHashCall.FindString(v.key + "." + text); call != "" {
-		r.warn(v, "the subject function %s is not supported in this server; write the literal subject instead", call)
+		r.hazard(v, "the subject function %s is not supported in this server; write the literal subject instead", call)
 	}
 	children := v.members()
 	if _, ok := v.raw.([]any); ok {

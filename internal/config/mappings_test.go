@@ -15,7 +15,7 @@ func TestAccountHashIsNamedAsUnsupported(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", file, err)
 		}
-		if got := strings.Join(c.Warnings, "\n"); strings.Count(got, "()}} is not supported") != 1 {
+		if got := strings.Join(c.Hazards, "\n"); strings.Count(got, "()}} is not supported") != 1 {
 			t.Errorf("%s: the warnings are %q", file, got)
 		}
 	}

@@ -46,8 +46,9 @@ func (r tlsReader) ocspPeer(v value) *OCSPPeer {
 		if !r.isBlock(v, "ocsp_peer") {
 			return nil
 		}
+		stated := false
 		r.block(v, fields{
-			"verify":                           r.boolean(&verify),
+			"verify":                           func(v value) { stated = true; r.boolean(&verify)(v) },
 			"ca_timeout":                       r.timeout(&p.Timeout, "ocsp_peer"),
 			"allowed_clockskew":                r.timeout(&p.ClockSkew, "ocsp_peer"),
 			"cache_ttl_when_next_update_unset": r.timeout(&p.TTL, "ocsp_peer"),
@@ -55,8 +56,12 @@ func (r tlsReader) ocspPeer(v value) *OCSPPeer {
 			"unknown_is_good":                  r.boolean(&p.UnknownIsGood),
 			"allow_when_ca_unreachable":        r.boolean(&p.AllowUnreachable),
 		}, "error parsing tls peer config, unknown field %q")
-		if !verify {
-			r.warn(v, "field %q has no effect without \"verify: true\": revoked certificates are accepted", v.key)
+		const unverified = `field %q has no effect without "verify: true": revoked certificates are accepted`
+		switch {
+		case !stated:
+			r.hazard(v, unverified+`; to accept them deliberately, set "verify: false"`, v.key)
+		case !verify:
+			r.warn(v, unverified, v.key)
 		}
 	}
 	if !verify {

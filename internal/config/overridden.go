@@ -14,7 +14,7 @@ import (
 
 // The parser keeps only the last of several fields with one name, which would drop a denial. To recover the others, the
 // configuration is parsed a second time, with a serial number appended to the name of each field of a grant. Only
-// denials are ever taken from that second result.
+// denials are ever taken from that second result. repeated.go recovers kv blocks in the same way.
 
 const serialMark = "__repeat"
 
@@ -31,15 +31,15 @@ type overriding struct {
 	earlier []value
 }
 
-// numbered is the text of a configuration with its includes expanded and its grant fields numbered.
+// numbered is the text of a configuration with its includes expanded and some fields numbered.
 type numbered struct {
 	files  []source
 	text   strings.Builder
 	depth  int     // of braces
 	places []place // by serial number
 
-	variables []string // the names that are referred to
-	spared    []string // the names that get no number
+	variables []string                          // the names that are referred to
+	wanted    func(name string, depth int) bool // selects the names that get a number
 }
 
 // recoverOverridden fills in value.overridden for the fields of grants below root, which was parsed from files. It
@@ -47,7 +47,10 @@ type numbered struct {
 func recoverOverridden(root value, files []source) (complete bool) {
 	var variables []string
 	for range 2 { // Numbering a variable's definition breaks its references, so the second attempt spares those names.
-		n := numbered{files: files, spared: variables}
+		n := numbered{files: files, wanted: func(name string, depth int) bool {
+			// At the top, the name may be a variable's.
+			return depth > 0 && slices.Contains(grantFields, strings.ToLower(name)) && !slices.Contains(variables, name)
+		}}
 		n.expand(files[0], 0)
 		if all, err := conf.ParseWithChecks(n.text.String()); err == nil {
 			attachOverridden(root.raw, n.restore(all))
@@ -77,8 +80,7 @@ func (n *numbered) expand(f source, nesting int) {
 			n.depth--
 		case token[0] == '$':
 			n.variables = append(n.variables, token[1:])
-		case slices.Contains(n.spared, name):
-		case n.depth > 0 && slices.Contains(grantFields, strings.ToLower(name)): // At the top, the name may be a variable's.
+		case n.wanted(name, n.depth):
 			token = strings.Replace(token, name, name+serialMark+strconv.Itoa(len(n.places)), 1)
 			n.places = append(n.places, place{file: f.path, line: line})
 		}
@@ -124,12 +126,17 @@ func (n *numbered) restore(v any) any {
 	return v
 }
 
-func (n *numbered) restoreBlock(block map[string]any) map[string]any {
+// members returns the fields of a parsed block, ordered by serial number.
+func (n *numbered) members(block map[string]any) []value {
 	members := value{raw: block}.members()
 	serialOf := func(v value) int { _, serial := n.split(v.key); return serial }
 	slices.SortFunc(members, func(a, b value) int { return cmp.Compare(serialOf(a), serialOf(b)) })
+	return members
+}
+
+func (n *numbered) restoreBlock(block map[string]any) map[string]any {
 	restored, earlier := make(map[string]any), make(map[string][]value)
-	for _, m := range members {
+	for _, m := range n.members(block) {
 		name, serial := n.split(m.key)
 		raw := n.restore(m.raw)
 		if p, ok := block[m.key].(placed); ok && serial >= 0 {

@@ -131,6 +131,7 @@ type reader struct {
 	strict   bool
 	errs     []problem
 	misuses  []problem // accepted by nats-server with a warning; -t refuses them
+	hazards  []problem // see Config.Hazards
 	warnings []problem // known, and without effect in this server
 
 	splitStores    []string // see Config.SplitStore
@@ -156,6 +157,16 @@ func (r *reader) warn(v value, format string, args ...any) {
 		return
 	}
 	r.warnings = append(r.warnings, p)
+}
+
+// hazard is warn for a setting that puts data or access at risk by having no effect. -t refuses it too.
+func (r *reader) hazard(v value, format string, args ...any) {
+	p := problem{v.at, fmt.Sprintf(format, args...)}
+	if r.strict {
+		r.errs = append(r.errs, p)
+		return
+	}
+	r.hazards = append(r.hazards, p)
 }
 
 // err returns all complaints, one a line, or nil.

@@ -109,7 +109,7 @@ func TestRoutesWithoutPort(t *testing.T) {
 			t.Fatal(err)
 		}
 		cfg, err := Load(f)
-		if err != nil || len(cfg.Warnings) != c.want {
+		if err != nil || len(cfg.Hazards) != c.want {
 			t.Errorf("%v: %v", c.args, err)
 		}
 	}

@@ -24,10 +24,10 @@ func SplitStoreWarning(setting string) string {
 	return setting + " is not implemented, so the clusters that it should join stay separate stores"
 }
 
-// splitStore warns about an unimplemented setting that would have joined several clusters into one JetStream.
+// splitStore reports an unimplemented setting that would have joined several clusters into one JetStream.
 func (r *reader) splitStore(v value, setting string) {
 	r.splitStores = append(r.splitStores, setting)
-	r.warn(v, "%s", SplitStoreWarning(setting))
+	r.hazard(v, "%s. Then remove %s", SplitStoreWarning(setting), setting)
 }
 
 func (r *reader) gateway(v value) {

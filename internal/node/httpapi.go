@@ -27,6 +27,10 @@ func (n *node) startHTTPAPI() error {
 		return nil
 	}
 	l, err := n.listen(o.Host, o.Port)
+	if err != nil && o.Optional {
+		n.log.Error("The HTTP API is disabled because its address is unavailable; change or remove kv.http", "error", err)
+		return nil
+	}
 	if err != nil {
 		return fmt.Errorf("cannot listen on the address of the HTTP API (kv.http): %w", err)
 	}

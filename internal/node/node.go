@@ -318,7 +318,7 @@ func (n *node) banner(c *config.Config) {
 
 // complain logs what a configuration says in vain or in a doubtful way.
 func (n *node) complain(c *config.Config) {
-	for _, warning := range slices.Concat(c.Misuses, Warnings(c)) {
+	for _, warning := range slices.Concat(c.Misuses, c.Hazards, Warnings(c)) {
 		n.log.Warn(warning)
 	}
 }

@@ -98,7 +98,7 @@ func CheckReload(old, next *config.Config) error {
 		{"system_account", old.SystemAccount, next.SystemAccount},
 		{"pid_file", old.PidFile, next.PidFile},
 		{"ports_file_dir", old.PortsFileDir, next.PortsFileDir},
-		{"kv http", old.HTTPAPI, next.HTTPAPI},
+		{"kv http", fixedHTTPAPI(old.HTTPAPI), fixedHTTPAPI(next.HTTPAPI)},
 		{"tls, if it is added or removed while kv http is set", old.HTTPAPI.Port != 0 && old.TLS != nil, next.HTTPAPI.Port != 0 && next.TLS != nil},
 		{"kv storage", old.KV.Storage, next.KV.Storage},
 		{"kv stale_reads", old.KV.StaleReads, next.KV.StaleReads},
@@ -143,6 +143,12 @@ func fixedCluster(c config.Cluster) config.Cluster {
 func fixedWebSocket(w config.WebSocket) config.WebSocket {
 	w.TLS = nil
 	return w
+}
+
+// fixedHTTPAPI returns the settings of the HTTP API, whichever kv block they are in.
+func fixedHTTPAPI(h config.HTTPAPI) config.HTTPAPI {
+	h.Optional = false
+	return h
 }
 
 // leafAddress is where other servers connect.
