@@ -46,6 +46,7 @@ func (a *apply) increment(parts publishParts, r *Result) error {
 	if r.Err != nil {
 		return nil
 	}
+	a.noteRenewal(name, p.header)
 	a.keepLifetime(p, name, &prior)
 	if ok, err := a.admit(p, r); err != nil || !ok {
 		return err

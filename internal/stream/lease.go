@@ -95,6 +95,7 @@ func (a *apply) leaseCommand(kind Kind, body []byte, r *Result) error {
 			l.Extensions, l.Until = 0, 0
 			if kind == KindSessionBind {
 				l.Conn, l.Since = conn, int64(since)
+				a.noteHeir(e, l)
 			}
 			t.save(a.tx, l)
 		}
@@ -235,6 +236,7 @@ func (a *apply) attachKey(p *publish) {
 			l = named
 		}
 	}
+	a.noteWrite(l, t.byKey[p.name])
 	if was := t.byKey[p.name]; was != nil {
 		if was.ID == l.ID {
 			return
@@ -270,6 +272,7 @@ func (a *apply) keyRemoved(subj string) {
 func (a *apply) releaseKey(subj string, e *leaseEntry) {
 	t := a.leaseTable()
 	t.detach(a.tx, subj, e)
+	a.noteRelease(e, subj)
 	if e.Keys == 0 && (e.Session() || a.set.Config.Restoring()) {
 		t.drop(a.tx, e.ID)
 	}

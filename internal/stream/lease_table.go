@@ -81,6 +81,8 @@ type LeaseTable struct {
 	byID  map[string]*leaseEntry
 	byKey map[string]*leaseEntry // by subject
 	ended []Lease                // see TakeEnded; not part of the replicated state
+
+	successions successions
 }
 
 type leaseEntry struct {
@@ -89,6 +91,9 @@ type leaseEntry struct {
 
 	// lock is the subject of the lock that the lease belongs to, or "". contender is empty for its timer.
 	lock, contender string
+
+	heirs    []heir // oldest first; see successions
+	released []releasedKey
 }
 
 // Leases returns the stream's leases.
@@ -153,6 +158,7 @@ func (t *LeaseTable) load(r storage.Reader) (err error) {
 	defer t.mu.Unlock()
 	t.version.Add(1)
 	t.byID, t.byKey = make(map[string]*leaseEntry), make(map[string]*leaseEntry)
+	t.successions = successions{writers: make(map[connection]writer), inherited: make(map[string]*leaseEntry), forgotten: r.State().LastTime}
 	_, on := r.Aux(auxLeasesOn)
 	t.recorded.Store(on)
 	r.AuxRange(auxLease, func(key string, b []byte) bool {
@@ -222,6 +228,7 @@ func (t *LeaseTable) drop(tx storage.Tx, id string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.byID, id)
+	delete(t.successions.inherited, id)
 	t.count.Add(-1)
 	t.version.Add(1)
 }

@@ -72,6 +72,7 @@ func (a *apply) touch(parts publishParts, r *Result) error {
 		return nil
 	}
 	a.touched += m.Size()
+	a.noteRenewal(name, parts.header)
 	if a.needsTouch(&m, header.Get(parts.header, header.TTL)) {
 		m, err = a.storeAgain(parts, &m, r)
 		if err != nil || r.Err != nil {

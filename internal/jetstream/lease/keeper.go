@@ -199,6 +199,7 @@ type check struct {
 	confirmed time.Time // when leadership was last confirmed
 	leases    []stream.Lease
 	sessions  sessionCensus
+	heirs     heirReview
 
 	// No lease can expire before idleUntil, so checks are skipped until then. They resume sooner if the Raft term or
 	// the lease table's version differs from the values saved here.
@@ -228,7 +229,10 @@ func (r *check) run(m *stream.Stream, term uint64) {
 	if !r.await(confirm) {
 		return
 	}
+	abandoned := r.heirs.abandoned(r.k, m.Leases(), held)
+	maps.DeleteFunc(held, func(id string, _ bool) bool { return abandoned[id] })
 	due, renewed := r.review(m, term, held)
+	binds = append(binds, disown(due, abandoned, r.k.stream.LogTime())...)
 	for some := range slices.Chunk(binds, commandLeasesMax) {
 		r.commit(term, stream.EncodeSessionBind(some))
 	}
