@@ -55,3 +55,25 @@ func TestIncrementWaitsOutAnOutage(t *testing.T) {
 	_, _, err = r.b.Increment(r.ctx, "n", 1)
 	r.is(err, cleatkv.ErrNotFound)
 }
+
+func TestCountKeepsAFixedWindow(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{LimitMarkerTTL: time.Second})
+	_, err := r.b.Count(r.ctx, "n", -1, cleatkv.MustExist())
+	r.is(err, cleatkv.ErrNotFound)
+	before := time.Second + time.Millisecond
+	for want := int64(1); ; want++ { // A client that keeps retrying gets a new window.
+		c := must(r.b.Count(r.ctx, "n", 1, cleatkv.TTL(time.Second), cleatkv.KeepExpiry()))
+		if c.Value == 1 && want > 1 {
+			break
+		}
+		left, ok := c.Remaining()
+		if c.Value != want || !ok || left >= before {
+			t.Fatalf("increment %d returned %d, with %s left after %s", want, c.Value, left, before)
+		}
+		before = left
+		time.Sleep(50 * time.Millisecond)
+	}
+	if left, ok := must(r.b.Count(r.ctx, "permanent", 1, cleatkv.KeepExpiry())).Remaining(); ok {
+		t.Errorf("a key without a TTL has %s left", left)
+	}
+}

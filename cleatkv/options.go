@@ -3,6 +3,8 @@ package cleatkv
 import (
 	"fmt"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
 )
 
 const defaultTTL = 10 * time.Second
@@ -25,7 +27,7 @@ type PutOption interface {
 	forPut()
 }
 
-// IncrementOption is an option of [Bucket.Increment]: [TTL].
+// IncrementOption is an option of [Bucket.Increment]: [TTL], [KeepExpiry] or [MustExist].
 type IncrementOption interface {
 	option
 	forIncrement()
@@ -63,6 +65,17 @@ func SwitchServers() OpenOption { return optionFunc(func(s *settings) { s.movabl
 // A blank text is omitted, and invalid UTF-8 is replaced by U+FFFD.
 func Message(text string) UpdateOption { return optionFunc(func(s *settings) { s.message = text }) }
 
+// KeepExpiry makes an increment keep the deadline of an existing key, so that a [TTL] applies only if it creates the key.
+// A key without a deadline stays without one. Before cleat 0.14, the increment fails with [ErrUnsupported].
+func KeepExpiry() IncrementOption {
+	return optionFunc(func(s *settings) { s.increment.KeepExpiry = true })
+}
+
+// MustExist makes the increment of a missing, deleted or expired key fail with [ErrNotFound].
+func MustExist() IncrementOption {
+	return optionFunc(func(s *settings) { s.increment.MustExist = true })
+}
+
 type option interface{ apply(*settings) }
 
 type optionFunc func(*settings)
@@ -70,6 +83,7 @@ type optionFunc func(*settings)
 func (f optionFunc) apply(s *settings) { f(s) }
 func (optionFunc) forOpen()            {}
 func (optionFunc) forPut()             {}
+func (optionFunc) forIncrement()       {}
 func (optionFunc) forUpdate()          {}
 
 type settings struct {
@@ -77,6 +91,7 @@ type settings struct {
 	hasTTL, movable bool
 	lease, message  string
 	fences          []*Lock
+	increment       api.IncrementOptions
 }
 
 func settingsOf[O option](options []O) settings {

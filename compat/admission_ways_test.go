@@ -135,7 +135,7 @@ var waysIn = []*wayIn{
 		exempt: exemptions(ofBatches, guardPayload, smallLock, guardMessageSize, smallLock),
 	},
 	{
-		name: incrementWay, covers: []string{"KindIncrement"}, send: sendByIncrement, bucket: true,
+		name: incrementWay, covers: []string{"KindIncrement", "KindTimedIncrement"}, send: sendByIncrement, bucket: true,
 		exempt: exemptions(ofBatches, guardPayload, smallNumber, guardMessageSize, smallNumber),
 	},
 }

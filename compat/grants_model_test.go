@@ -301,6 +301,20 @@ var grantsRequests = map[string]func(x *grantsTrial) (permitted bool, err error)
 	"delete by filter": func(x *grantsTrial) (bool, error) {
 		return x.user.mayAll("write", x.bucket, x.filter), x.restore(x.filter, x.ask("CLEAT.DELETE."+x.stream()+"."+x.subject(x.filter), ""))
 	},
+	"increment with options": func(x *grantsTrial) (bool, error) {
+		// The values are no integers, and "z" does not exist. Only a user who may read the key learns either.
+		key, want := x.key, "not a decimal"
+		if x.filter == ">" {
+			key, want = "z", "no message found"
+		}
+		err := x.ask("CLEAT.INCR."+x.bucket+"."+key, `{"keep_expiry":true,"must_exist":true}`)
+		if err == nil {
+			err = errors.New("it was stored")
+		} else if strings.Contains(err.Error(), want) {
+			err = nil
+		}
+		return x.user.may("read", x.bucket, key) && x.user.may("write", x.bucket, key), err
+	},
 	"touch": func(x *grantsTrial) (bool, error) {
 		return x.user.may("read", x.bucket, x.key) && x.user.may("write", x.bucket, x.key), x.ask("CLEAT.TOUCH."+x.bucket+"."+x.key, "")
 	},

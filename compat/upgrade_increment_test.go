@@ -3,6 +3,7 @@
 package compat
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -26,6 +27,7 @@ func TestHeldUpgradeWithIncrements(t *testing.T) {
 	_, err := jetStreamOf(t, servers[0]).CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "b", Replicas: 3, LimitMarkerTTL: time.Second})
 	must(t, err)
 	var count int64
+	finalized := false
 	round := func() {
 		whole(t, servers, "KV_b")
 		for _, s := range servers {
@@ -41,6 +43,12 @@ func TestHeldUpgradeWithIncrements(t *testing.T) {
 			count++
 			if !succeeds(js.Conn(), api.Prefix+api.IncrementSubject+"b.n", map[string]int{"amount": 0}) || value != count {
 				t.Fatalf("increment %d returned %d, or the request is not served", count, value)
+			}
+			_, _, err = b.Increment(testContext(t), "missing", 1, cleatkv.MustExist())
+			equal(t, "a missing key is not found", errors.Is(err, cleatkv.ErrNotFound), true)
+			c, err := b.Count(testContext(t), "n", 0, cleatkv.KeepExpiry())
+			if _, timed := c.Remaining(); timed != finalized || errors.Is(err, cleatkv.ErrUnsupported) == finalized {
+				t.Fatalf("keeping the deadline returned %+v, %v; finalized: %t", c, err, finalized)
 			}
 			st, err := js.Stream(testContext(t), "KV_b")
 			must(t, err)
@@ -61,5 +69,6 @@ func TestHeldUpgradeWithIncrements(t *testing.T) {
 	_, err = servers[0].Connect(t, nats.UserInfo("sys", "pw")).Request("$JS.API.CLEAT.UPGRADE.FINALIZE", nil, 10*time.Second)
 	must(t, err)
 	(&rollbackWork{t: t, servers: servers}).expectFormat(meta.Format)
+	finalized = true
 	round()
 }

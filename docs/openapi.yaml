@@ -159,12 +159,22 @@ paths:
           in: query
           description: The key's TTL in whole seconds, as a number or a duration. Without it, the key's own TTL restarts.
           schema: {type: string, example: 2m}
+        - name: keep_expiry
+          in: query
+          description: An existing key keeps its deadline, or its lack of one, so ttl applies only to a new key.
+          schema: {type: boolean, default: false}
+        - name: must_exist
+          in: query
+          description: A missing, deleted or expired key gets 404, and is not created.
+          schema: {type: boolean, default: false}
         - $ref: "#/components/parameters/message"
       responses:
         "200":
           description: The increment is committed.
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
+            Cleat-Expiry: {$ref: "#/components/headers/Expiry"}
+            Cleat-Remaining: {$ref: "#/components/headers/Remaining"}
           content:
             application/json:
               schema:

@@ -1,6 +1,9 @@
 package api
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // IncrementSubject follows Prefix in the subject of an IncrementRequest. The bucket and the key follow it.
 const IncrementSubject = "CLEAT.INCR."
@@ -14,6 +17,10 @@ var (
 
 	ErrIncrementTTL = &Error{Code: 400, ErrCode: ErrInvalidTTL.ErrCode,
 		Description: ErrInvalidTTL.Description + ": it must be at least one second (1000000000 nanoseconds)"}
+
+	// ErrIncrementHeld refuses IncrementOptions. A 0.13 server answers ErrInvalidJSON instead.
+	ErrIncrementHeld = &Error{Code: 412, ErrCode: ErrRequiredAPILevel.ErrCode,
+		Description: "keep_expiry and must_exist need cluster format 19: upgrade all servers and finalize the upgrade"}
 )
 
 // IncrementRequest adds to the number in a key. See docs/dev/adr/0097-increment.md.
@@ -21,11 +28,23 @@ type IncrementRequest struct {
 	Amount  *int64        `json:"amount,omitempty"`  // 1 if it is omitted
 	TTL     time.Duration `json:"ttl,omitempty"`     // 0 restarts the key's own TTL
 	Message string        `json:"message,omitempty"` // see HeaderMessage
+	IncrementOptions
 
 	// Probe asks only whether the request would be authorized and understood. A client cannot find that out with a real
 	// increment, because a server that ignores it looks the same as one whose reply is lost.
 	Probe bool `json:"probe,omitempty"`
 }
+
+// IncrementOptions are the parts of an IncrementRequest that need cluster format 19.
+type IncrementOptions struct {
+	// KeepExpiry leaves the deadline of an existing key as it is, so that the TTL applies only to a new key.
+	KeepExpiry bool `json:"keep_expiry,omitempty"`
+	// MustExist refuses a missing, deleted or expired key with ErrNoMessageFound.
+	MustExist bool `json:"must_exist,omitempty"`
+}
+
+// Any reports whether an option is set.
+func (o IncrementOptions) Any() bool { return o != IncrementOptions{} }
 
 // By returns the amount.
 func (q *IncrementRequest) By() int64 {
@@ -40,6 +59,15 @@ type IncrementResponse struct {
 	Header
 	Value    int64  `json:"value"`
 	Revision uint64 `json:"revision"`
+
+	// These are omitted before cluster format 19. A lease may end the key earlier.
+	Expiry    Expiry        `json:"expiry,omitempty"`
+	Remaining time.Duration `json:"remaining,omitempty"`
+}
+
+// Left returns how long the key had left when the increment was applied.
+func (r *IncrementResponse) Left() Remaining {
+	return Remaining{Expiry: cmp.Or(r.Expiry, ExpiryUnknown), Time: r.Remaining}
 }
 
 // CheckRewrite returns invalid, with the reason, if the keys of a bucket cannot be incremented or touched.

@@ -28,16 +28,25 @@ func (c *call) increment() error {
 	switch {
 	case natskv.HasCode(err, api.ErrNotInteger.ErrCode, api.ErrIncrementOverflow.ErrCode, api.ErrIncrementOfLock.ErrCode):
 		return failure{http.StatusConflict, err}
+	case natskv.HasCode(err, api.ErrNoMessageFound.ErrCode):
+		return failf(http.StatusNotFound, "key not found: %s", c.key)
 	case err != nil:
 		return unlessUnknown(natskv.Violation(err))
 	}
 	c.setETag(counted.Revision)
+	counted.Remaining.SetHeaders(c.w.Header().Set)
 	writeJSON(c.w, http.StatusOK, counterRecord{keyRecord{c.key, counted.Revision}, counted.Value})
 	return nil
 }
 
 func (c *call) incrementRequest() (q api.IncrementRequest, err error) {
-	q.TTL, q.Message, err = c.rewriteParameters("an increment", "amount, ttl and message")
+	q.TTL, q.Message, err = c.rewriteParameters("an increment", "amount, ttl, keep_expiry, must_exist and message")
+	if err == nil {
+		q.KeepExpiry, err = c.flag("keep_expiry")
+	}
+	if err == nil {
+		q.MustExist, err = c.flag("must_exist")
+	}
 	if err != nil || !c.query.Has("amount") {
 		return q, err
 	}

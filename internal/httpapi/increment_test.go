@@ -3,8 +3,12 @@ package httpapi_test
 import (
 	"encoding/base64"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
 )
 
 func TestIncrement(t *testing.T) {
@@ -38,4 +42,23 @@ func TestIncrementPermissions(t *testing.T) {
 	s.want(403, "", "POST /v1/incr/B/n", as("reader"))
 	s.want(403, "", "POST /v1/incr/B/n", as("writer"))
 	s.want(200, `"value":1`, "POST /v1/incr/B/n", as("standard"))
+	s.want(404, "key not found", "POST /v1/incr/B/other?must_exist=true", as("standard"))
+	s.want(403, "CLEAT.INCR", "POST /v1/incr/B/n?keep_expiry=true", as("standard"))
+}
+
+func TestIncrementOptions(t *testing.T) {
+	s := newSite(t, "")
+	if _, err := s.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "T", LimitMarkerTTL: time.Second}); err != nil {
+		t.Fatal(err)
+	}
+	s.want(404, "key not found: n", "POST /v1/incr/T/n?must_exist=true")
+	s.want(400, "invalid keep_expiry", "POST /v1/incr/T/n?keep_expiry=maybe")
+	s.want(200, `"value":1`, "POST /v1/incr/T/n?ttl=1m&keep_expiry=true&must_exist=false")
+	h := s.want(200, `"value":2`, "POST /v1/incr/T/n?ttl=1h&keep_expiry&must_exist")
+	if left := api.ParseRemaining(h.Get(api.HeaderExpiry), h.Get(api.HeaderRemaining)); left.Expiry != api.ExpiryKeyTTL || left.Time > time.Minute {
+		t.Errorf("headers: %v", h)
+	}
+	if h := s.want(200, `"value":1`, "POST /v1/incr/T/other?keep_expiry=true"); h.Get(api.HeaderExpiry) != "never" {
+		t.Errorf("headers: %v", h)
+	}
 }

@@ -59,9 +59,9 @@ func (c *call) list() error {
 			return failf(http.StatusBadRequest, "invalid limit %q: use 1 to %d", c.query.Get("limit"), pageMax)
 		}
 	}
-	values, err := strconv.ParseBool(cmp.Or(c.query.Get("values"), strconv.FormatBool(c.query.Has("values"))))
+	values, err := c.flag("values")
 	if err != nil {
-		return failf(http.StatusBadRequest, "invalid values %q: use true or false", c.query.Get("values"))
+		return err
 	}
 	keys, more, err := c.bucket.Page(c.ctx, natskv.PageOptions{Filter: filter, After: after, Limit: limit, Values: values, MaxBytes: api.RangeBytesMax})
 	if err != nil {

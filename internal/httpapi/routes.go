@@ -1,9 +1,11 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -86,7 +88,7 @@ func (c *call) endpoints(resource, bucket string) []endpoint {
 			on(http.MethodPut, c.renewLock, "id"), on(http.MethodDelete, c.releaseLock, "id", "token", "final"),
 		}
 	case resource == "incr" && c.key != "":
-		return []endpoint{on(http.MethodPost, c.increment, "amount", "ttl", "message")}
+		return []endpoint{on(http.MethodPost, c.increment, "amount", "ttl", "keep_expiry", "must_exist", "message")}
 	case resource == "touch" && c.key != "":
 		return []endpoint{on(http.MethodPost, c.touch, "ttl", "message")}
 	case resource == "txn" && c.key == "":
@@ -112,6 +114,15 @@ func (c *call) otherMethod(endpoints []endpoint) error {
 	limitWrite(c.w)
 	c.w.WriteHeader(http.StatusNoContent)
 	return nil
+}
+
+// flag reads a Boolean parameter, which is true if it has no value.
+func (c *call) flag(name string) (bool, error) {
+	set, err := strconv.ParseBool(cmp.Or(c.query.Get(name), strconv.FormatBool(c.query.Has(name))))
+	if err != nil {
+		return false, failf(http.StatusBadRequest, "invalid %s %q: use true or false", name, c.query.Get(name))
+	}
+	return set, nil
 }
 
 func invalidKey(key string) error {

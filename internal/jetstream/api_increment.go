@@ -2,7 +2,6 @@ package jetstream
 
 import (
 	"encoding/json"
-	"strconv"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -17,15 +16,21 @@ func (c incrementCall) serve() {
 	if !api.EmptyRequest(c.body) && !c.decode(&req) || !c.valid(api.ErrIncrementInvalid, kv.CheckIncrement(c.key(), &req)) {
 		return
 	}
+	timed := c.svc.cluster.Understands(stream.KindTimedIncrement.Format())
+	if req.Any() && !timed {
+		c.refuse(api.ErrIncrementHeld)
+		return
+	}
 	if puts := c.handler(req.Probe); puts != nil {
-		puts.Increment(c.put(req.TTL, req.Message), req.By(), c)
+		puts.Increment(c.put(req.TTL, req.Message), &req, timed, c)
 	}
 }
 
 // Encode implements ingest.Answerer.
 func (c incrementCall) Encode(r *stream.Result) (block, data []byte) {
-	value, _ := strconv.ParseInt(r.Value, 10, 64)                                                       // The state machine has formatted it.
-	reply, _ := json.Marshal(&api.IncrementResponse{Header: c.header(), Value: value, Revision: r.Seq}) // It holds only strings and numbers.
+	response := r.Incremented()
+	response.Header = c.header()
+	reply, _ := json.Marshal(&response) // It holds only strings and numbers.
 	c.account.total.Add(1)
 	c.audit(reply)
 	return nil, reply

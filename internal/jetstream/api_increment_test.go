@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"math"
@@ -85,6 +86,79 @@ func TestIncrementsMatchAModel(t *testing.T) {
 	}
 }
 
+// The options and the remaining time agree with a model, whichever TTL ends a key.
+func TestIncrementOptionsMatchAModel(t *testing.T) {
+	type cell struct {
+		value int64
+		ttl   time.Duration
+		ends  time.Time // zero: never
+	}
+	for i, c := range []struct {
+		config string
+		maxAge time.Duration
+	}{
+		{`"allow_msg_ttl":true,`, 0},
+		{`"allow_msg_ttl":true,"subject_delete_marker_ttl":5000000000,"storage":"memory",`, 0},
+		{`"allow_msg_ttl":true,"metadata":{"cleat.storage":"rocksdb","cleat.keep_ttl":"true"},`, 0},
+		{`"allow_msg_ttl":true,"max_age":3000000000,`, 3 * time.Second},
+		{`"max_age":3000000000,`, 3 * time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := startServer(t, nil)
+			s.create(keyBucket("b", c.config))
+			random, model := rand.New(rand.NewPCG(uint64(i), 3)), map[string]cell{}
+			for step := range 400 {
+				key := fmt.Sprint("k", random.IntN(2))
+				switch n := random.IntN(20); {
+				case n < 1:
+					s.request("$KV.b."+key, string(kv.Operation(1+step%2).Header()), "")
+					delete(model, key)
+					continue
+				case n < 9:
+					time.Sleep(713 * time.Millisecond)
+					continue
+				case n < 10 && step%4 == 0 && i != 1:
+					s.restart()
+				}
+				q := api.IncrementRequest{IncrementOptions: api.IncrementOptions{KeepExpiry: random.IntN(5) > 0, MustExist: random.IntN(4) == 0}}
+				if strings.Contains(c.config, "allow_msg_ttl") {
+					q.TTL = time.Duration(random.IntN(3)) * 2 * time.Second
+				}
+				body, _ := json.Marshal(&q)
+				var got api.IncrementResponse
+				if err := json.Unmarshal([]byte(s.request(incrementInB+key, "", string(body)).data), &got); err != nil {
+					t.Fatal(err)
+				}
+				was, exists := model[key]
+				if !was.ends.IsZero() && !time.Now().Before(was.ends) {
+					was, exists = cell{}, false
+				}
+				if q.MustExist && !exists {
+					if got.Error == nil || got.Error.ErrCode != api.ErrNoMessageFound.ErrCode {
+						t.Fatalf("%s step %d: %s of a missing key returned %+v", c.config, step, body, got)
+					}
+					continue
+				}
+				want := cell{was.value + 1, was.ttl, was.ends}
+				if !exists || !q.KeepExpiry {
+					want.ttl = cmp.Or(q.TTL, was.ttl)
+					if life := min(cmp.Or(want.ttl, c.maxAge), cmp.Or(c.maxAge, want.ttl)); life > 0 {
+						want.ends = time.Now().Add(life)
+					}
+				}
+				model[key] = want
+				timely := got.Expiry == api.ExpiryNever && got.Remaining == 0
+				if !want.ends.IsZero() {
+					timely = got.Left().HasDeadline() && (time.Until(want.ends)-got.Remaining).Abs() < 5*time.Millisecond
+				}
+				if got.Value != want.value || !timely {
+					t.Fatalf("%s step %d: %s returned %+v, want %d and %s", c.config, step, body, got, want.value, time.Until(want.ends))
+				}
+			}
+		})
+	}
+}
+
 func TestInvalidIncrementsChangeNothing(t *testing.T) {
 	s := startServer(t, nil)
 	s.create(keyBucket("b", ""))
@@ -93,13 +167,17 @@ func TestInvalidIncrementsChangeNothing(t *testing.T) {
 		{"k", "", `5`, "!10025"}, {"k", "", `{"ttl":60}`, "!10165"}, {"k", "", `{"ttl":-1000000000}`, "!10165"},
 		{"k", "", `{"ttl":1000000000}`, "!10166"}, {"k", "", `{"message":"a\nb"}`, "!20090"}, {"k", "Nats-Msg-Id: 1", "", "!20090"},
 		{"*", "", "", "!20090"}, {"k._cleat.lease", "", "", "!20093"}, {"k", "", `{"probe":true}`, "0"},
+		{"k", "", `{"must_exist":true}`, "!10037"}, {"k", "", `{"keep_expiry":1}`, "!10025"},
 	} {
 		if got := s.increment(c[0], c[1], c[2]); got != c[3] {
 			t.Errorf("%q: %s", c, got)
 		}
 	}
-	if got := s.request(incrementInB+"k", "", "").data; !strings.HasSuffix(got, `"value":1,"revision":1}`) {
+	if got := s.request(incrementInB+"k", "", "").data; !strings.HasSuffix(got, `"value":1,"revision":1,"expiry":"never"}`) {
 		t.Errorf("the first increment returned %s", got)
+	}
+	if got := s.increment("k", "", `{"keep_expiry":true,"ttl":1000000000}`); got != "!10166" {
+		t.Errorf("an unused TTL in a bucket without key TTLs returned %s", got)
 	}
 	s.create(keyBucket("counted", `"allow_msg_counter":true,`))
 	s.create(keyBucket("renamed", `"subject_transform":{"src":"$KV.renamed.k","dest":"$KV.renamed.secret"},`))

@@ -43,7 +43,8 @@ func (check AdoptionCheck) before(ctx context.Context, b *Bucket, prior *Entry) 
 // rewriteRoute says where and how increments, or touches, are sent.
 type rewriteRoute struct {
 	origin     *Bucket
-	native     bool // the server takes the request from this user
+	native     bool  // the server takes the request from this user
+	refusal    error // of an increment, if it does not and has said why
 	found      time.Time
 	reconnects uint64 // of the connection, when it was found
 }
@@ -52,6 +53,8 @@ type rewriteRoute struct {
 type Counted struct {
 	Value    int64
 	Revision uint64
+	// Remaining is unknown before cluster format 19, and after the fallback.
+	Remaining api.Remaining
 	// Adopted is set if the fallback has moved an ephemeral key to this connection. Only the server can keep its owner.
 	Adopted bool
 }
@@ -60,7 +63,8 @@ type Counted struct {
 func NewCounters(b *Bucket) *Counters { return &Counters{bucket: b} }
 
 // Increment adds to the number in a key. It falls back to compare-and-swap if the server does not know the request, or
-// the user may not send it. After an error, the increment may still have been applied, unless NoEffect(err) is true.
+// the user may not send it, unless q has KeepExpiry. After an error, the increment may still have been applied, unless
+// NoEffect(err) is true.
 func (c *Counters) Increment(ctx context.Context, key string, q api.IncrementRequest) (Counted, error) {
 	if !kv.ValidKey(key) {
 		return Counted{}, jetstream.ErrInvalidKey
@@ -78,16 +82,20 @@ func (c *Counters) Increment(ctx context.Context, key string, q api.IncrementReq
 		if err == nil && reply.Revision == 0 {
 			return Counted{}, errors.New("the reply to an increment has no revision")
 		}
+		if q.Any() && lacksOptions(err) { // Plain increments keep their route.
+			c.route.Store(&r)
+			return c.fallBack(ctx, &r, key, &q)
+		}
 		if !lacksRequest(err) {
 			c.route.Store(&r)
-			return Counted{Value: reply.Value, Revision: reply.Revision}, err
+			return Counted{Value: reply.Value, Revision: reply.Revision, Remaining: reply.Left()}, err
 		}
 		if refusal := r.origin.checkFallback(ctx, key, err); refusal != nil {
 			return Counted{}, refusal
 		}
-		r.native = false
+		r.native, r.refusal = false, err
 	}
-	counted, err := r.origin.incrementBySwap(ctx, key, &q, c.MayAdopt)
+	counted, err := c.fallBack(ctx, &r, key, &q)
 	if err == nil { // A key that the user may not write says nothing about the others.
 		c.route.Store(&r)
 	}
@@ -105,7 +113,7 @@ func (c *Counters) lookUp(ctx context.Context, key string) (_ rewriteRoute, err 
 	}
 	// Extension concludes from silence that a request is unknown, so it must never carry a real increment.
 	err = r.origin.js.Extension(ctx, r.origin.incrementSubject(key), r.origin.Info.Config.Name, &api.IncrementRequest{Probe: true}, nil)
-	r.native = err == nil
+	r.native, r.refusal = err == nil, err
 	if lacksRequest(err) {
 		return r, r.origin.checkFallback(ctx, key, err)
 	}
@@ -156,6 +164,11 @@ func (b *Bucket) incrementSubject(key string) string {
 
 // lacksRequest reports whether an error proves that an increment or a touch had no effect, and that standard requests may work.
 func lacksRequest(err error) bool { return NoSuchRequest(err) || Denied(err) }
+
+// lacksOptions reports whether an error comes from a held cluster or a 0.13 server, which refuse api.IncrementOptions.
+func lacksOptions(err error) bool {
+	return HasCode(err, api.ErrIncrementHeld.ErrCode, api.ErrInvalidJSON.ErrCode) && !Denied(err)
+}
 
 // notSent converts the error of a step that precedes the write, so that NoEffect is true for it.
 func notSent(err error) error {

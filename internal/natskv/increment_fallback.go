@@ -23,6 +23,21 @@ const swapPauseMin, swapPauseSteps = 2 * time.Millisecond, 8
 
 var errContended = &Kind{ClassBusy, "other writers kept changing the key, so nothing was written"}
 
+// ErrNoKeepExpiry refuses the one option that has no fallback. A put's TTL is whole seconds from now, so a client that
+// keeps retrying would postpone the deadline forever.
+var ErrNoKeepExpiry = &Kind{ClassUnsupported, "keeping a key's deadline needs cleat 0.14 on all servers, with the upgrade finalized"}
+
+// fallBack increments a key without the request, which the server has answered with r.refusal.
+func (c *Counters) fallBack(ctx context.Context, r *rewriteRoute, key string, q *api.IncrementRequest) (Counted, error) {
+	switch {
+	case !q.KeepExpiry:
+		return r.origin.incrementBySwap(ctx, key, q, c.MayAdopt)
+	case Denied(r.refusal):
+		return Counted{}, r.refusal
+	}
+	return Counted{}, ErrNoKeepExpiry
+}
+
 // incrementBySwap repeats a write only after a refusal, and for no longer than the API's timeout.
 func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.IncrementRequest, mayAdopt AdoptionCheck) (Counted, error) {
 	if refused := ConfigOf(&b.Info.Config).CheckRewrite(api.ErrIncrementInvalid); refused != nil {
@@ -33,6 +48,9 @@ func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.Increme
 		prior, err := b.Last(ctx, key)
 		if err != nil {
 			return Counted{}, notSent(err)
+		}
+		if q.MustExist && !prior.Exists() {
+			return Counted{}, replyOf(api.ErrNoMessageFound)
 		}
 		value, err := b.sum(ctx, prior, q.By())
 		if err != nil {
@@ -46,7 +64,8 @@ func (b *Bucket) incrementBySwap(ctx context.Context, key string, q *api.Increme
 		revision, err := b.Write(ctx, put, &prior.Revision)
 		switch {
 		case err == nil:
-			return Counted{value, revision, prior.Exists() && prior.Header.Get(api.HeaderSession) != ""}, nil
+			return Counted{Value: value, Revision: revision, Remaining: api.Remaining{Expiry: api.ExpiryUnknown},
+				Adopted: prior.Exists() && prior.Header.Get(api.HeaderSession) != ""}, nil
 		case lease != "" && ConflictsAt(err, prior.Revision): // This is how the server protects the locks that it keeps.
 			return Counted{}, replyOf(api.ErrIncrementOfLock)
 		case lease != "" && HasCode(err, api.ErrLeaseNotFound.ErrCode): // The key is deleted, or is a copy from another bucket.

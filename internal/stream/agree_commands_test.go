@@ -27,6 +27,10 @@ var commandGenerators = map[Kind]commandGenerator{
 	KindPublish:   {120, roleWritable, func(g *logGenerator) []byte { return AppendPublish(nil, g.key(), g.putHeader(), g.value()) }},
 	KindTrial:     {1, roleWritable, func(g *logGenerator) []byte { return EncodeTrial(g.key(), g.putHeader(), g.value()) }},
 	KindIncrement: {3, roleWritable, func(g *logGenerator) []byte { return EncodeIncrement(g.key(), nil, g.Int64N(9)-4) }},
+	KindTimedIncrement: {5, roleWritable, func(g *logGenerator) []byte {
+		options := api.IncrementOptions{KeepExpiry: !g.oneIn(4), MustExist: g.oneIn(3)}
+		return EncodeTimedIncrement(g.key(), oneOf(g, nil, header.Add(nil, header.TTL, "3s")), g.Int64N(9)-4, options)
+	}},
 	KindTouch: {6, roleWritable, func(g *logGenerator) []byte {
 		return EncodeTouch(g.key(), oneOf(g, nil, header.Add(nil, header.TTL, "3s")), g.oneIn(2))
 	}},

@@ -1,9 +1,12 @@
 package stream
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"strconv"
+	"strings"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
@@ -14,20 +17,76 @@ import (
 // counterBytesMax is the length of the longest counter.
 const counterBytesMax = len("-9223372036854775808")
 
-// EncodeIncrement returns a KindIncrement command. block is the header of the put that will store the result. The
-// amount is padded to the length of the longest result, so that quotas need no rule for this kind.
+// The flags of a KindTimedIncrement.
+const (
+	incrementKeepExpiry = 1 << iota
+	incrementMustExist
+)
+
+// EncodeIncrement returns a KindIncrement command. block is the header of the put that will store the result.
 func EncodeIncrement(subject string, block []byte, amount int64) []byte {
+	return encodeIncrement(KindIncrement, subject, block, amount, 0)
+}
+
+// EncodeTimedIncrement is EncodeIncrement for a KindTimedIncrement command.
+func EncodeTimedIncrement(subject string, block []byte, amount int64, o api.IncrementOptions) []byte {
+	var flags byte
+	if o.KeepExpiry {
+		flags |= incrementKeepExpiry
+	}
+	if o.MustExist {
+		flags |= incrementMustExist
+	}
+	return encodeIncrement(KindTimedIncrement, subject, block, amount, flags)
+}
+
+// encodeIncrement pads the data to the length of the longest result, so that quotas need no rule for increments.
+func encodeIncrement(kind Kind, subject string, block []byte, amount int64, flags byte) []byte {
 	var data [counterBytesMax]byte
 	binary.BigEndian.PutUint64(data[:], uint64(amount))
-	command := append(make([]byte, 0, 1+messageLen(subject, block, data[:])), byte(KindIncrement))
+	data[8] = flags
+	command := append(make([]byte, 0, 1+messageLen(subject, block, data[:])), byte(kind))
 	return appendMessage(command, subject, block, data[:])
 }
 
-// increment stores a put of the key's number plus the amount. The result has the new number as Value.
+// Incremented returns the reply to a successful increment. Its Value is the new number, which a KindTimedIncrement
+// follows with the api.Expiry and the remaining nanoseconds, separated by spaces.
+func (r *Result) Incremented() api.IncrementResponse {
+	number, rest, _ := strings.Cut(r.Value, " ")
+	reply := api.IncrementResponse{Revision: r.Seq}
+	reply.Value, _ = strconv.ParseInt(number, 10, 64) // The state machine has formatted both numbers.
+	if expiry, left, timed := strings.Cut(rest, " "); timed {
+		nanoseconds, _ := strconv.ParseInt(left, 10, 64)
+		reply.Expiry, reply.Remaining = api.Expiry(expiry), time.Duration(nanoseconds)
+	}
+	return reply
+}
+
+// increment stores a put of the key's number plus the amount.
 func (a *apply) increment(parts publishParts, r *Result) error {
 	if len(parts.data) != counterBytesMax {
 		return errCommand
 	}
+	return a.storeSum(&publish{publishParts: parts}, 0, r)
+}
+
+// timedIncrement is increment with options, and with the key's remaining time in the result.
+func (a *apply) timedIncrement(parts publishParts, r *Result) error {
+	if len(parts.data) != counterBytesMax {
+		return errCommand
+	}
+	p := &publish{publishParts: parts}
+	if err := a.storeSum(p, parts.data[8], r); err != nil || r.Err != nil {
+		return err
+	}
+	m := a.justStored(p, r)
+	left := a.remaining(p.name, &m)
+	r.Value += " " + string(left.Expiry) + " " + strconv.FormatInt(int64(left.Time), 10)
+	return nil
+}
+
+// storeSum turns p, whose data is that of an increment, into the put of the new number, and stores it.
+func (a *apply) storeSum(p *publish, flags byte, r *Result) error {
 	if a.set == nil || a.set.Config.Restoring() {
 		r.Err = api.ErrUnavailable
 		return nil
@@ -36,23 +95,55 @@ func (a *apply) increment(parts publishParts, r *Result) error {
 	if r.Err != nil {
 		return nil
 	}
-	name, amount := string(parts.subject), int64(binary.BigEndian.Uint64(parts.data))
+	name, amount := string(p.subject), int64(binary.BigEndian.Uint64(p.data))
 	prior, err := a.liveValue(name, r)
 	if err != nil || r.Err != nil {
 		return err
 	}
-	p := &publish{publishParts: parts}
+	if prior.Seq == 0 && flags&incrementMustExist != 0 {
+		r.Err = api.ErrNoMessageFound
+		return nil
+	}
 	p.data, r.Err = a.sum(name, &prior, amount)
 	if r.Err != nil {
 		return nil
 	}
 	a.noteRenewal(name, p.header)
+	keeps := prior.Seq != 0 && flags&incrementKeepExpiry != 0
+	if keeps && a.set.Config.AllowMsgTTL { // Otherwise admit refuses a TTL, as it would for a new key.
+		p.header = nilIfEmpty(header.RemoveFirst(p.header, header.TTL))
+	}
 	a.keepLifetime(p, name, &prior)
 	if ok, err := a.admit(p, r); err != nil || !ok {
 		return err
 	}
+	if keeps { // The header keeps the whole TTL, which a touch or a plain increment restarts.
+		p.ttl = exactTTL(cmp.Or(a.set.expiresAt(&prior), prior.Expires))
+	}
 	r.Value = string(p.data)
 	return a.store(p, r)
+}
+
+// justStored returns the message that store has made of p. It is not loaded, because a size limit may have removed it
+// already.
+func (a *apply) justStored(p *publish, r *Result) storage.Message {
+	m := storage.Message{Seq: r.Seq, Time: a.tx.State().LastTime, Header: p.header, Data: p.data}
+	a.setExpiry(&m, p.ttl)
+	return m
+}
+
+// remaining returns what is left of a key's TTL, or of the bucket's. A lease may end the key earlier, but only its leader
+// knows when.
+func (a *apply) remaining(name string, m *storage.Message) api.Remaining {
+	switch at := a.set.expiresAt(m); {
+	case at != 0 && at == m.Expires:
+		return api.Remaining{Expiry: api.ExpiryKeyTTL, Time: time.Duration(at - a.stamp)}
+	case at != 0:
+		return api.Remaining{Expiry: api.ExpiryBucketTTL, Time: time.Duration(at - a.stamp)}
+	case a.leaseTable().byKey[name] != nil, header.Has(m.Header, header.StreamSource):
+		return api.Remaining{Expiry: api.ExpiryUnknown}
+	}
+	return api.Remaining{Expiry: api.ExpiryNever}
 }
 
 // liveValue returns the value that a get of a key would return, or a message with sequence 0. It first removes the

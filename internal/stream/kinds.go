@@ -150,6 +150,11 @@ const (
 
 	// KindTouch stores a key's value again, to restart its TTL. It is encoded like KindPublish, with | flags 1 | as data.
 	KindTouch Kind = 110
+
+	// KindTimedIncrement is KindIncrement with api.IncrementOptions. Its result also has the key's remaining time.
+	//
+	//	| amount 8, big endian | flags 1 | zeros 11 |
+	KindTimedIncrement Kind = 120
 )
 
 // kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
@@ -323,6 +328,9 @@ func init() {
 			apply: (*apply).applyShortTTLs},
 		KindTouch: {name: "Touch", format: 18, messages: oneMessage, scope: itsKey, growth: touchGrowth,
 			apply: decoded(decodePublish, (*apply).touch)},
+
+		KindTimedIncrement: {name: "TimedIncrement", format: 19, messages: oneMessage, scope: itsKey,
+			apply: decoded(decodePublish, (*apply).timedIncrement)},
 	}
 }
 

@@ -128,10 +128,7 @@ func (a *apply) storeAgain(parts publishParts, prior *storage.Message, r *Result
 	if err := a.store(p, r); err != nil {
 		return storage.Message{}, err
 	}
-	// It is not loaded, because a size limit may have removed it already.
-	m := storage.Message{Seq: r.Seq, Time: a.tx.State().LastTime, Header: p.header, Data: p.data}
-	a.setExpiry(&m, p.ttl)
-	return m, nil
+	return a.justStored(p, r), nil
 }
 
 // touchReply encodes the reply that a direct get of m would get: | header length uvarint | header | value |.
@@ -146,20 +143,13 @@ func (a *apply) touchReply(name string, m *storage.Message) string {
 	return string(binary.AppendUvarint(nil, uint64(len(h)))) + string(h) + string(m.Data)
 }
 
-// remainingAfterTouch returns what is left of the TTL that a touch restarts. A lease may end the key earlier, but only
-// its leader knows when.
+// remainingAfterTouch returns what is left of the TTL that a touch restarts.
 func (a *apply) remainingAfterTouch(name string, m *storage.Message) api.Remaining {
-	at := a.set.expiresAt(m)
-	left := time.Duration(at - a.stamp)
-	switch restarts := a.set.restartedTTL(m) > 0; {
-	case restarts && at == m.Expires:
-		return api.Remaining{Expiry: api.ExpiryKeyTTL, Time: left}
-	case restarts:
-		return api.Remaining{Expiry: api.ExpiryBucketTTL, Time: left}
-	case at != 0, a.leaseTable().byKey[name] != nil, header.Has(m.Header, header.StreamSource):
+	left := a.remaining(name, m)
+	if left.HasDeadline() && a.set.restartedTTL(m) == 0 {
 		return api.Remaining{Expiry: api.ExpiryUnknown}
 	}
-	return api.Remaining{Expiry: api.ExpiryNever}
+	return left
 }
 
 // ValueBytes returns the size of a key's newest revision, which a touch copies. Any goroutine may call it.

@@ -20,6 +20,7 @@ import (
 // follow real time and the revisions, and the final value must lie between the confirmed increments and those plus the
 // unknown ones. The clients also send an increment between two puts without waiting, which must keep their order.
 // They touch the counter too, which must return a current value, and must never store an older one.
+// Each client also counts in fixed windows on a key of its own, whose deadline no increment may postpone.
 
 const counterClients, counterKey = 4, "counter"
 
@@ -74,10 +75,13 @@ func (a *actor) counters() {
 	for i := range counterClients {
 		c := &contender{w: w, l: l, name: fmt.Sprint("n", i+1), random: rand.New(rand.NewPCG(w.seed, 2800+uint64(i)))}
 		clients.Go(func() {
+			var window fixedWindow
 			for n := 0; c.active(); n++ {
 				time.Sleep(time.Duration(c.random.Int64N(int64(2 * pause))))
 				c.move()
-				switch n % 5 {
+				switch n % 7 {
+				case 5, 6:
+					c.countInWindow(&window)
 				case 3:
 					c.incrementBetweenPuts(fmt.Sprint(c.name, "-", n))
 				case 4:
@@ -151,6 +155,34 @@ func (c *contender) touch(t *tally) {
 	if value, err := strconv.ParseInt(string(m.data), 10, 64); err != nil || value < floor {
 		c.w.violated(fmt.Errorf("%s: a touch returned %q after %d was confirmed", c.l.Name, m.data, floor))
 	}
+}
+
+// fixedWindow is the number of a client's current key, and the previous reply for it.
+type fixedWindow struct {
+	key  int
+	last api.IncrementResponse
+}
+
+// countInWindow increments a key with the options. Log time never goes back, so the remaining time within a window cannot
+// grow, whatever the clocks do.
+func (c *contender) countInWindow(w *fixedWindow) {
+	const length = 10 * time.Second
+	q := api.IncrementRequest{TTL: length, IncrementOptions: api.IncrementOptions{KeepExpiry: true, MustExist: c.random.IntN(3) == 0}}
+	body, _ := json.Marshal(&q)
+	r, err := counted(c.home.request(incrementSubject(c.l, fmt.Sprint("window-", c.name, "-", w.key)), "", body))
+	switch {
+	case errors.Is(err, errRefused):
+		return
+	case err != nil: // It may be applied at any later time, so the client continues with another key.
+		*w = fixedWindow{key: w.key + 1}
+		return
+	}
+	opens := r.Value == 1 && !q.MustExist && r.Remaining >= length
+	continues := r.Value == w.last.Value+1 && r.Remaining <= w.last.Remaining
+	if r.Expiry != api.ExpiryKeyTTL || r.Remaining <= 0 || (!opens && !continues) {
+		c.w.violated(fmt.Errorf("%s: %s returned %+v after %+v", c.l.Name, body, r, w.last))
+	}
+	w.last = r
 }
 
 // incrementBetweenPuts pipelines three writes to a new key.

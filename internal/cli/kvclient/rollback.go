@@ -213,7 +213,7 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 					current.TTL = is.TTL
 				}
 				switch shed := rules.ttlToShed(current); {
-				case was.TTL != 0:
+				case was.TTL != 0 && cfg.AllowMsgTTL: // Otherwise it is a fixed deadline from the bucket's TTL, which starts again.
 					plan.ttls[key] = was.TTL
 				case shed > 0:
 					plan.renewed[key] = true

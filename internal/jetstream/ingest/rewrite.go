@@ -19,9 +19,14 @@ type Answerer interface {
 	Refuse(*api.Error)
 }
 
-// Increment proposes the increment of a key; see rewrite.
-func (g *Handler) Increment(m *broker.Msg, amount int64, answer Answerer) {
-	g.rewrite(m, api.ErrIncrementInvalid, 0, answer, func(block []byte) []byte { return stream.EncodeIncrement(m.Subject, block, amount) })
+// Increment proposes the increment of a key; see rewrite. timed says that the cluster knows stream.KindTimedIncrement.
+func (g *Handler) Increment(m *broker.Msg, q *api.IncrementRequest, timed bool, answer Answerer) {
+	g.rewrite(m, api.ErrIncrementInvalid, 0, answer, func(block []byte) []byte {
+		if timed {
+			return stream.EncodeTimedIncrement(m.Subject, block, q.By(), q.IncrementOptions)
+		}
+		return stream.EncodeIncrement(m.Subject, block, q.By())
+	})
 }
 
 // Touch proposes the touch of a key; see rewrite. The value counts toward backpressure, although the command lacks it.
