@@ -41,7 +41,7 @@ const policy = `
 	sys/gather < replica, cluster/peer;
 	sys/dialname < cluster/peer, broker/leaf;
 	sys/rawio < cluster/peer, server, broker/leaf;
-	sys/preauth < cluster/peer, server, broker/leaf;
+	sys/rawio < sys/preauth < cluster/peer, server, broker/leaf;
 	sys/bufpool < broker, storage/filelog, cluster/peer, server;
 	cluster/transfer, sys/cpu, sys/disk, sys/uptime < cluster;
 	sys/disk, sys/descriptors < node;

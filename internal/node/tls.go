@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"runtime"
 
 	"github.com/cleatkv/cleat/internal/auth/revocation"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/server"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // certificates are those that this server shows and trusts, in all the places that have any, from one reading of the
@@ -77,6 +79,7 @@ func loadCertificates(c *config.Config, log *slog.Logger, revoked func(error)) (
 			return nil, fmt.Errorf("%s: %w", place.name, err)
 		}
 	}
+	all.paceHandshakes()
 	all.routeFault = c.RouteCertificateError()
 	all.leafRemotes = make(map[string]*tls.Config)
 	for _, r := range c.LeafNodes.Remotes {
@@ -92,6 +95,26 @@ func loadCertificates(c *config.Config, log *slog.Logger, revoked func(error)) (
 		all.leafRemotes[r.String()] = t
 	}
 	return all, nil
+}
+
+// paceHandshakes bounds the concurrent handshakes of every listener. New clients leave CPU time for established
+// connections, and share no queue with routes or health checks.
+func (all *certificates) paceHandshakes() {
+	pace := func(turns int, configs ...*tls.Config) {
+		t := preauth.NewTurns(turns)
+		for _, c := range configs {
+			if c != nil {
+				t.Pace(c)
+			}
+		}
+	}
+	clients := []*tls.Config{all.webSocket, all.leafNodes}
+	if all.clients != nil {
+		clients = append(clients, all.clients.Config) // The HTTP API uses it too.
+	}
+	pace(max(runtime.GOMAXPROCS(0)*3/4, 1), clients...)
+	pace(1, all.peers)
+	pace(1, all.monitor)
 }
 
 func resolverTLS(c *config.Config) *config.TLS {

@@ -98,7 +98,7 @@ func (c *conn) handshake() bool {
 	c.in.release()
 	c.sock.sealed.Conn = &preauth.Replay{Conn: c.ticket.Meter(&c.sock.source), Prefix: read}
 	secure := tls.Server(&c.sock.sealed, t.Config)
-	c.sock.nc.SetDeadline(time.Now().Add(t.Timeout))
+	secure.SetDeadline(time.Now().Add(t.Timeout))
 	err := secure.Handshake()
 	if err == nil {
 		err = checkPinned(t, secure.ConnectionState())
@@ -132,7 +132,9 @@ func (c *conn) tlsState() *tls.ConnectionState {
 }
 
 func (c *conn) failTLS(err error) {
-	c.srv.log().Error("TLS handshake error", "client", c.String(), "error", err)
+	if !errors.Is(err, preauth.ErrNoTurn) {
+		c.srv.log().Error("TLS handshake error", "client", c.String(), "error", err)
+	}
 	c.note(TLSHandshakeError)
 	c.client.Kill()
 	c.release()

@@ -398,6 +398,9 @@ func (s *sealed) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// NetConn returns the underlying connection.
+func (s *sealed) NetConn() net.Conn { return s.Conn }
+
 func (s *sealed) keep() {
 	s.mu.Lock()
 	s.keeping = true

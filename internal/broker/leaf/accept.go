@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
 	"github.com/cleatkv/cleat/internal/wire"
 )
@@ -29,7 +30,7 @@ func (c *conn) serveInbound() {
 	if err == nil {
 		c.ticket.Release()
 		err = c.readLoop()
-	} else if !errors.Is(err, errProbe) {
+	} else if !errors.Is(err, errProbe) && !errors.Is(err, preauth.ErrNoTurn) {
 		c.svc.log().Warn("Leafnode connection refused", "leafnode", c.String(), "error", err)
 	}
 	c.cleanup(err)

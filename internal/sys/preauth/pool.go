@@ -1,5 +1,5 @@
 // Package preauth bounds the connections of a port that have not authenticated: their number, the bytes that they have
-// sent, and the responses that they have not read.
+// sent, the responses that they have not read, and the CPU time of their TLS handshakes.
 //
 // A full port evicts an old connection instead of refusing the new one. A real client authenticates within a few round
 // trips, so it still gets through a flood, whereas a refusal would let idle connections lock it out. The victim comes
@@ -8,6 +8,7 @@ package preauth
 
 import (
 	"container/list"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -72,6 +73,9 @@ type Pool struct {
 		drained chan struct{} // not nil while unfreed is too high; readers wait for it to be closed
 		evicted int           // since the last warning
 		warned  time.Time
+
+		noTurn       int // handshakes that have timed out since warnedNoTurn
+		warnedNoTurn time.Time
 	}
 }
 
@@ -93,6 +97,8 @@ type Ticket struct {
 	released atomic.Bool
 	evicted  atomic.Bool
 	removed  chan struct{} // closed on eviction or release
+
+	handshake handshake
 
 	// Guarded by pool.mu.
 	element *list.Element // nil once evicted or released
@@ -305,6 +311,7 @@ func (t *Ticket) Release() {
 	if t == nil || t.released.Swap(true) {
 		return
 	}
+	t.handshake.endTurn(nil)
 	p := t.pool
 	p.mu.Lock()
 	if t.element != nil {
@@ -339,14 +346,50 @@ type metered struct {
 }
 
 func (m *metered) Read(p []byte) (int, error) {
+	m.ticket.handshake.endTurn(nil)
 	m.ticket.awaitDrain()
 	if m.ticket.evicted.Load() { // The socket closes asynchronously, and further input would not be counted.
 		return 0, net.ErrClosed
 	}
 	n, err := m.Conn.Read(p)
 	m.ticket.charge(input, int64(max(n, 0)))
+	if err == nil {
+		err = m.ticket.resumeHandshake()
+	}
+	if errors.Is(err, ErrNoTurn) {
+		n = 0 // TLS would process the input before the error.
+	}
 	return n, err
 }
+
+func (m *metered) Write(p []byte) (int, error) {
+	h := &m.ticket.handshake
+	if h.retry.Load() != nil && h.turn.Load() != nil { // This answers the second ClientHello.
+		h.retry.Store(nil)
+	}
+	h.endTurn(p)
+	return m.Conn.Write(p)
+}
+
+func (m *metered) SetDeadline(t time.Time) error {
+	m.noteDeadline(t)
+	return m.Conn.SetDeadline(t)
+}
+
+func (m *metered) SetReadDeadline(t time.Time) error {
+	m.noteDeadline(t)
+	return m.Conn.SetReadDeadline(t)
+}
+
+// noteDeadline makes a read deadline apply to the wait for a turn too.
+func (m *metered) noteDeadline(t time.Time) {
+	if !m.ticket.released.Load() {
+		m.ticket.handshake.deadline.Store(new(t))
+	}
+}
+
+// Ticket implements Carrier.
+func (m *metered) Ticket() *Ticket { return m.ticket }
 
 // Carrier is a connection that was admitted by another listener, such as a WebSocket.
 type Carrier interface{ Ticket() *Ticket }
@@ -373,6 +416,9 @@ func (c *Replay) Read(p []byte) (int, error) {
 	c.Prefix = c.Prefix[n:]
 	return n, nil
 }
+
+// NetConn returns the underlying connection.
+func (c *Replay) NetConn() net.Conn { return c.Conn }
 
 // Socket returns the accepted connection, below any TLS or HTTP. It returns nil for a nil ticket.
 func (t *Ticket) Socket() net.Conn {
