@@ -95,7 +95,7 @@ func TestInheritedKeysAcrossAFailover(t *testing.T) {
 func TestLeafConnectionKeepsInheritedKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := leaseCluster{newTestCluster(t)}
-		c.startStandalone(1, `jetstream { store_dir: "/data" }, leafnodes { listen: "10.0.0.1:7422" }`)
+		c.startStandalone(1, `jetstream { store_dir: "/data", domain: hub }, leafnodes { listen: "10.0.0.1:7422" }`)
 		time.Sleep(time.Second)
 		_, js := c.connect(1)
 		_, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", Metadata: map[string]string{api.MetadataEphemeral: "m.>"}})
@@ -106,7 +106,7 @@ func TestLeafConnectionKeepsInheritedKeys(t *testing.T) {
 			}
 			c.startStandalone(2, `leafnodes { remotes: [{ url: "nats://10.0.0.1:7422" }] }`)
 			time.Sleep(2 * time.Second)
-			c.member(2, "", key)
+			c.send(c.member(2, ""), "$JS.hub.API.$KV.B."+key, "v", nil)
 		}
 		time.Sleep(time.Minute)
 		c.expect(1, "m.after", "m.before")
