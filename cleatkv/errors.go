@@ -2,6 +2,9 @@ package cleatkv
 
 import (
 	"errors"
+	"fmt"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -51,6 +54,9 @@ func (f *failure) Unwrap() error        { return f.cause }
 func failed(action string, err error) error {
 	if _, converted := errors.AsType[*failure](err); err == nil || converted {
 		return err
+	}
+	if errors.Is(err, jetstream.ErrInvalidKey) {
+		err = fmt.Errorf("%w; cleatkv.Key turns any text into a valid key", err)
 	}
 	return &failure{action, sentinels[natskv.Classify(err)], natskv.Violation(err)}
 }

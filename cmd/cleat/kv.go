@@ -30,7 +30,7 @@ A bucket maps keys to values. It can also keep a history of each key's earlier v
 		k.addCommand(), k.editCommand(), k.infoCommand(), k.compactCommand(),
 		k.backupCommand(), k.restoreCommand(),
 		withBucketUsage(k.putCommand()), withBucketUsage(k.createCommand()), k.updateCommand(), k.incrCommand(), k.touchCommand(),
-		k.getCommand(), k.ttlCommand(), k.historyCommand(), k.revertCommand(),
+		k.getCommand(), k.ttlCommand(), k.keyCommand(), k.historyCommand(), k.revertCommand(),
 		k.delCommand(), k.purgeCommand(), k.watchCommand(), k.lsCommand(),
 		newTreeCommand(k), newExportCommand(k), newImportCommand(k), newDiffCommand(k), newTxnCommand(k), newLeaseCommand(k),
 		newRollbackCommand(k), newLogCommand(k), newRolloutCommand(k),

@@ -126,5 +126,5 @@ func (c *call) flag(name string) (bool, error) {
 }
 
 func invalidKey(key string) error {
-	return failf(http.StatusBadRequest, "invalid key %q: use letters, digits, - / _ = and single dots between them", key)
+	return failf(http.StatusBadRequest, "invalid key %q: %s", key, kv.KeyAdvice)
 }

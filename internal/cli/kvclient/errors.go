@@ -45,7 +45,7 @@ func Explain(err error, bucket, key string) error {
 			"a key cannot end with a dot; the filter for the keys below it is "+cli.Words(key+">"))
 	case errors.Is(err, jetstream.ErrInvalidKey):
 		return advise(cli.ExitUsage, fmt.Sprintf("invalid key: %q", key),
-			"use letters, digits, - / _ = and single dots between them")
+			"use letters, digits, - / _ = and single dots between them", "to turn any text into a key: cleat kv key -- "+cli.Words(key))
 	case errors.Is(err, jetstream.ErrKeyNotFound), errors.Is(err, jetstream.ErrKeyDeleted):
 		return advise(cli.ExitNotFound, "key not found: "+name,
 			"list keys: cleat kv ls "+bucket, "check whether it was deleted: cleat kv history "+cli.Words(bucket, key))

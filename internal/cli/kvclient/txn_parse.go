@@ -81,7 +81,7 @@ func parseStep(text string) (s Step, err error) {
 	}
 	s.key, rest = cutWord(rest)
 	if !kv.ValidKey(s.key) {
-		return s, fmt.Errorf("invalid key %q: use letters, digits, - / _ = and single dots between them", s.key)
+		return s, fmt.Errorf("invalid key %q: %s", s.key, kv.KeyAdvice)
 	}
 	if s.op == "check" && rest == "absent" {
 		return s, nil
