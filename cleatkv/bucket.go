@@ -1,9 +1,8 @@
-// Package cleatkv adds locks, elections, leases, transactions, counters, live views and sorted ranges to nats.go. It uses
-// the application's connection, and leaves gets, puts and the administration of buckets to nats.go.
+// Package cleatkv adds locks, elections, leases, transactions, counters, live views and sorted ranges to nats.go. It leaves
+// gets, puts and the administration of buckets to nats.go, whose methods a [Client] has too.
 //
-//	nc, err := nats.Connect(urls, cleatkv.Failover())
-//	js, err := jetstream.New(nc)
-//	b, err := cleatkv.Open(ctx, js, "jobs")
+//	client, err := cleatkv.Connect(ctx, urls)
+//	b, err := client.Open(ctx, "jobs")
 //	lock, err := b.Lock(ctx, "report")
 //	defer lock.Unlock()
 //	work(lock.Context())
@@ -18,9 +17,11 @@
 //
 // # The connection
 //
-// Any number of buckets, locks and views can share a connection. The package replaces no handlers, and forces a reconnect
-// only with [SwitchServers]. Domains, API prefixes and timeouts are those of the [jetstream.JetStream]. All types but
-// [Tx] are safe for concurrent use.
+// Any number of buckets, locks and views can share a connection. All types but [Tx] are safe for concurrent use.
+//
+// To use the application's own connection, make it with [Failover], and call [Open]. The package then replaces no handlers,
+// and forces a reconnect only with [SwitchServers]. Domains, API prefixes and timeouts are those of the
+// [jetstream.JetStream].
 //
 // The guarantees are those of a cleat server. On nats-server, reads can be stale, a view can show a part of a
 // transaction, and leases and the past are unsupported.
@@ -32,32 +33,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/natskv/dial"
 )
-
-// Failover is a connection option that notices a hung server within three seconds, which a lock with the default TTL
-// survives, and never stops reconnecting. By default, nats.go needs six minutes to notice, and gives up after about
-// two. Later options override its settings.
-//
-// A server is not taken for hung while a large message is in transit, and a silent address delays a reconnect by only a
-// fraction of a second. Both need Failover's dialer, which wraps one that an earlier option has set, and may call it
-// concurrently. A later [nats.SetCustomDialer] gives up both. A later [nats.ConnectHandler] postpones them until [Open].
-// With [nats.CustomReconnectDelay], the servers are tried one at a time once all of them have failed.
-func Failover() nats.Option {
-	return func(o *nats.Options) error {
-		o.PingInterval, o.MaxPingsOut = time.Second, 2
-		o.AllowReconnect, o.MaxReconnect, o.ReconnectWait = true, -1, time.Second/2
-		o.IgnoreAuthErrorAbort = true // A server may refuse a valid login for a while, as during a password change.
-		// A write to a hung server blocks once the socket's buffer is full, and blocks the pings with it.
-		o.FlusherTimeout, o.ReconnectOnFlusherError = 5*time.Second, true
-		dial.Prepare(o)
-		return nil
-	}
-}
 
 // Bucket is an open bucket. It holds no resources, and needs no closing.
 type Bucket struct {

@@ -38,12 +38,11 @@ func start() (ctx context.Context, b *cleatkv.Bucket, kv jetstream.KeyValue, sto
 func Example() {
 	ctx, server := context.Background(), must(embedded.Start())
 	defer server.Close()
-	nc := must(nats.Connect(server.URL(), cleatkv.Failover()))
-	defer nc.Close()
-	js := must(jetstream.New(nc))
-	must(js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "jobs"}))
+	client := must(cleatkv.Connect(ctx, server.URL()))
+	defer client.Close()
+	must(client.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "jobs"}))
 
-	b := must(cleatkv.Open(ctx, js, "jobs"))
+	b := must(client.Open(ctx, "jobs"))
 	lock := must(b.Lock(ctx, "report"))
 	finish := func(tx *cleatkv.Tx) error {
 		tx.Put("result", []byte("done"))

@@ -8,8 +8,6 @@ import (
 	"os"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 func follow(ctx context.Context, b *cleatkv.Bucket) error {
@@ -28,8 +26,8 @@ func follow(ctx context.Context, b *cleatkv.Bucket) error {
 
 func main() {
 	ctx := context.Background()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
-	err := follow(ctx, must(cleatkv.Open(ctx, js, "fleet")))
+	client := must(cleatkv.Connect(ctx, os.Getenv("NATS_URL")))
+	err := follow(ctx, must(client.Open(ctx, "fleet")))
 	if err != nil {
 		log.Fatal(err)
 	}

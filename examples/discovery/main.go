@@ -9,8 +9,6 @@ import (
 	"syscall"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 func serve(ctx context.Context, b *cleatkv.Bucket) error {
@@ -26,8 +24,8 @@ func serve(ctx context.Context, b *cleatkv.Bucket) error {
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
-	err := serve(ctx, must(cleatkv.Open(ctx, js, "services")))
+	client := must(cleatkv.Connect(ctx, os.Getenv("NATS_URL")))
+	err := serve(ctx, must(client.Open(ctx, "services")))
 	if err != nil {
 		log.Fatal(err)
 	}

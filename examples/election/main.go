@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 func lead(ctx context.Context, b *cleatkv.Bucket, name string) error {
@@ -35,8 +33,8 @@ func main() {
 		log.Fatal("usage: election NAME")
 	}
 	ctx := context.Background()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
-	b := must(cleatkv.Open(ctx, js, "jobs", cleatkv.SwitchServers()))
+	client := must(cleatkv.Connect(ctx, os.Getenv("NATS_URL")))
+	b := must(client.Open(ctx, "jobs"))
 	log.Fatal(lead(ctx, b, os.Args[1]))
 }
 

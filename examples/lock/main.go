@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 func ship(ctx context.Context, b *cleatkv.Bucket, order string) (revision uint64, err error) {
@@ -29,8 +27,9 @@ func ship(ctx context.Context, b *cleatkv.Bucket, order string) (revision uint64
 func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
-	b := must(cleatkv.Open(ctx, js, "orders", cleatkv.SwitchServers()))
+	client := must(cleatkv.Connect(ctx, os.Getenv("NATS_URL")))
+	defer client.Close()
+	b := must(client.Open(ctx, "orders"))
 	fmt.Println("shipped at revision", must(ship(ctx, b, "42")))
 }
 

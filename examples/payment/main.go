@@ -8,8 +8,6 @@ import (
 	"os"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 func pay(ctx context.Context, b *cleatkv.Bucket, id string) error {
@@ -33,8 +31,8 @@ func main() {
 		log.Fatal("usage: payment ORDER")
 	}
 	ctx := context.Background()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
-	b := must(cleatkv.Open(ctx, js, "bank", cleatkv.SwitchServers()))
+	client := must(cleatkv.Connect(ctx, os.Getenv("NATS_URL")))
+	b := must(client.Open(ctx, "bank"))
 	for {
 		err := pay(ctx, b, os.Args[1])
 		if err == nil {

@@ -9,27 +9,23 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 const requestsPerMinute = 3
 
-// count records a request, and returns the client's number of requests in this minute.
-func count(ctx context.Context, b *cleatkv.Bucket, address string) (int64, error) {
-	// The address is in hexadecimal because a key cannot contain a colon. The TTL only removes the keys of past minutes.
-	key := fmt.Sprintf("%x.%d", address, time.Now().Unix()/60)
-	requests, _, err := b.Increment(ctx, key, 1, cleatkv.TTL(2*time.Minute))
-	return requests, err
+// count records a request. A client's first request starts a window of a minute, which later ones do not extend.
+func count(ctx context.Context, b *cleatkv.Bucket, address string) (cleatkv.Counter, error) {
+	return b.Count(ctx, cleatkv.Key(address), 1, cleatkv.TTL(time.Minute), cleatkv.KeepExpiry())
 }
 
 func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
-	b := must(cleatkv.Open(ctx, js, "limits"))
+	client := must(cleatkv.Connect(ctx, os.Getenv("NATS_URL")))
+	defer client.Close()
+	b := must(client.Open(ctx, "limits"))
 	for {
-		requests := must(count(ctx, b, "2001:db8::1"))
+		requests := must(count(ctx, b, "2001:db8::1")).Value
 		if requests > requestsPerMinute {
 			fmt.Println("refused request", requests)
 			return

@@ -8,14 +8,13 @@ import (
 	"os"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 func main() {
 	ctx := context.Background()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
-	b := must(cleatkv.Open(ctx, js, "sessions"))
+	client := must(cleatkv.Connect(ctx, os.Getenv("NATS_URL")))
+	defer client.Close()
+	b := must(client.Open(ctx, "sessions"))
 	for _, id := range os.Args[1:] {
 		session, err := b.Touch(ctx, id) // cleatkv.ErrNotFound if the session has ended
 		fmt.Printf("Go: %s %q %v\n", id, session.Value, err)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 )
 
@@ -25,9 +24,9 @@ func closeDay(ctx context.Context, b *cleatkv.Bucket) error {
 
 func main() {
 	ctx := context.Background()
-	js := must(jetstream.New(must(nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover()))))
-	kv := must(js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "site", LimitMarkerTTL: time.Second}))
-	err := closeDay(ctx, must(cleatkv.Open(ctx, js, "site")))
+	client := must(cleatkv.Connect(ctx, os.Getenv("NATS_URL")))
+	kv := must(client.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "site", LimitMarkerTTL: time.Second}))
+	err := closeDay(ctx, must(client.Open(ctx, "site")))
 	if err != nil {
 		log.Fatal(err)
 	}

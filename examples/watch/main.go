@@ -8,21 +8,16 @@ import (
 	"os"
 
 	"github.com/cleatkv/cleat/cleatkv"
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 )
 
 func main() {
 	ctx := context.Background()
-	nc, err := nats.Connect(os.Getenv("NATS_URL"), cleatkv.Failover())
+	client, err := cleatkv.Connect(ctx, os.Getenv("NATS_URL"))
 	if err != nil {
 		log.Fatal(err)
 	}
-	js, err := jetstream.New(nc)
-	if err != nil {
-		log.Fatal(err)
-	}
-	kv, err := js.KeyValue(ctx, "fleet")
+	kv, err := client.KeyValue(ctx, "fleet")
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -103,7 +103,7 @@ func codeOf(err error) string {
 		return "unknown"
 	case errors.Is(err, cleatkv.ErrUnavailable):
 		return "timeout"
-	case errors.Is(err, cleatkv.ErrDenied), errors.Is(err, nats.ErrAuthorization):
+	case errors.Is(err, cleatkv.ErrDenied):
 		return "refused"
 	}
 	return "other"
@@ -111,22 +111,20 @@ func codeOf(err error) string {
 
 func main() {
 	ctx, name, ttl := context.Background(), os.Args[2], cleatkv.TTL(must(time.ParseDuration(os.Args[3]+"s")))
-	options := []nats.Option{cleatkv.Failover(), nats.DontRandomize(), nats.Timeout(5 * time.Second),
+	options := []nats.Option{nats.DontRandomize(), nats.Timeout(5 * time.Second),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { log.Print("disconnected: ", err) })}
 	if ca := os.Getenv("NATS_CA"); ca != "" {
 		options = append(options, nats.RootCAs(ca), nats.UserInfo(os.Getenv("NATS_USER"), os.Getenv("NATS_PASSWORD")))
 	}
-	nc, err := nats.Connect(os.Getenv("NATS_URL"), options...)
+	client, err := cleatkv.Connect(ctx, os.Getenv("NATS_URL"), options...)
 	if err != nil {
 		must(0, json.NewEncoder(os.Stdout).Encode(result(0, err)))
 		return
 	}
-	var opening []cleatkv.OpenOption
-	if os.Args[1] != "slow-link" { // It would leave a server whose renewals wait behind a slow write for 2.5 s.
-		opening = append(opening, cleatkv.SwitchServers())
-	}
+	nc := client.Conn()
 	// Unlike the other packages, this one does not extend the timeout of a slow write.
-	b := must(cleatkv.Open(ctx, must(jetstream.New(nc, jetstream.WithDefaultTimeout(15*time.Second))), os.Args[1], opening...))
+	client.JetStream = must(jetstream.New(nc, jetstream.WithDefaultTimeout(15*time.Second)))
+	b := must(client.Open(ctx, os.Args[1]))
 	must(b.Register(ctx, "members."+name, []byte(name), ttl))
 	view := must(b.View(ctx, "data.>"))
 	lock := must(b.Lock(ctx, "lock."+name, ttl))
