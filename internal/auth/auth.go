@@ -137,6 +137,7 @@ type Identity struct {
 	Claimed     bool   // User is the client's unverified claim, because a callout service admitted it without naming a user.
 	UserName    string // What the user's JWT calls it, likewise.
 	Permissions *Permissions
+	Former      []*Permissions // What the user had before its permissions were narrowed. Only Sessions sets it.
 	Limits      Limits
 	Expires     time.Time // Zero: never. Then the connection is closed.
 

@@ -34,6 +34,7 @@ type Sessions struct {
 	generation uint64 // increases whenever sessions must be revalidated
 	opened     uint64
 	pools      map[pool]map[*Session]struct{}
+	former     formerPermissions
 }
 
 // pool is a set of sessions that count against one connection limit.
@@ -75,7 +76,7 @@ type Session struct {
 
 // NewSessions returns an empty registry that authenticates with a.
 func NewSessions(a *Authenticator) *Sessions {
-	return &Sessions{auth: a, pools: make(map[pool]map[*Session]struct{})}
+	return &Sessions{auth: a, pools: make(map[pool]map[*Session]struct{}), former: make(formerPermissions)}
 }
 
 func (all *Sessions) current() (*Authenticator, uint64) {
@@ -128,6 +129,7 @@ func (all *Sessions) register(s *Session) (*Session, error) {
 	s.all, s.number = all, all.opened
 	members[s] = struct{}{}
 	missed := all.generation != generation
+	id.Former = all.former[userKey{id.Account, id.User}]
 	all.mu.Unlock()
 
 	s.update(generation, id, nil)
@@ -155,6 +157,7 @@ func (s *Session) rivals(members map[*Session]struct{}) int {
 func (all *Sessions) Reload(a *Authenticator) {
 	all.mu.Lock()
 	a.inheritHashes(all.auth)
+	all.former.noteReload(all.auth, a)
 	all.auth = a
 	all.mu.Unlock()
 	all.revalidate(func(pool) bool { return true })
@@ -204,7 +207,17 @@ func (s *Session) revalidate() (id Identity, valid bool) {
 	if !ok || id.Account != old.Account {
 		return id, s.update(generation, id, a.Ended(old))
 	}
+	id.Former = s.all.noteChange(old, id)
 	return id, s.update(generation, id, nil)
+}
+
+// noteChange records a change of a session's permissions, and returns its Identity.Former.
+func (all *Sessions) noteChange(old, id Identity) []*Permissions {
+	u := userKey{id.Account, id.User}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.former.note(u, old.Permissions, id.Permissions)
+	return all.former[u]
 }
 
 // update applies the result of a revalidation, unless the result of a newer one has been applied already. It reports

@@ -25,7 +25,8 @@ type Identity struct {
 	User        string // As monitoring shows it; empty without authentication.
 	Claimed     bool   // see auth.Identity.Claimed
 	Permissions *auth.Permissions
-	SubsMax     int // 0: no bound; negative: none at all.
+	Former      []*auth.Permissions // see auth.Identity.Former; Bind keeps those that concern watches
+	SubsMax     int                 // 0: no bound; negative: none at all.
 }
 
 // Traits are what a client said of itself in CONNECT.
@@ -62,6 +63,7 @@ type Client struct {
 	deliveries, snapshots replies
 
 	presence  atomic.Pointer[presence] // nil until it is bound
+	consumes  atomic.Bool              // see LostWatches
 	requested atomic.Int64             // see NoteRequest
 }
 
@@ -132,6 +134,7 @@ func (c *Client) Permissions() *auth.Permissions { return c.state.Load().identit
 // subscriptions that are no longer allowed, or lie in another account, end. Those that ended are
 // returned.
 func (c *Client) Bind(a *Account, id Identity, t Traits) (ended []*Sub) {
+	id.Former = a.formerForWatches(id)
 	c.mu.Lock()
 	if c.gone {
 		c.mu.Unlock()
@@ -149,7 +152,7 @@ func (c *Client) Bind(a *Account, id Identity, t Traits) (ended []*Sub) {
 		if s.account != a || !id.Permissions.CanSubscribe(s.subject, s.queue) {
 			ended = append(ended, s)
 		} else {
-			s.filtered.Store(screened(id.Permissions, s))
+			s.filtered.Store(screened(&id, s))
 		}
 	}
 	c.mu.Unlock()
@@ -211,7 +214,7 @@ func (c *Client) Subscribe(subj, queue, sid string) error {
 	if c.subs == nil {
 		c.subs = make(map[string]*Sub)
 	}
-	s.filtered.Store(screened(c.Permissions(), s)) // Read under the lock, so that a concurrent Bind is not missed.
+	s.filtered.Store(screened(&c.state.Load().identity, s)) // Read under the lock, so that a concurrent Bind is not missed.
 	c.subs[sid] = s
 	c.mu.Unlock()
 	st.account.insert(s)
@@ -330,6 +333,7 @@ func (c *Client) deliver(d *delivery, s *Sub) bool {
 	if !ok {
 		return false
 	}
+	c.noteClass(m.Class)
 	hdr, data := m.Header, m.Data
 	if st.traits.Charsets != (Charsets{}) {
 		hdr, data = d.batch.readable(m, st.traits.Charsets)

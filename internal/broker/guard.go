@@ -20,6 +20,8 @@ type Guard interface {
 	Delegates(c *Client, in *Account, subj string) bool
 	// Shows reports whether a client with grants may receive a message.
 	Shows(to Recipient, m *Msg) bool
+	// Revokes reports whether a consumer's delivery is for a watch that a client without grants may no longer open.
+	Revokes(to Recipient, m *Msg) bool
 	// Succeeds reports whether a client with grants may receive what another user's durable consumer pushes to a subject.
 	Succeeds(c *Client, user, subj string) bool
 }
@@ -129,8 +131,8 @@ func (c *Client) respond(out *Batch, reply string, header, data []byte) (deliver
 }
 
 // screened reports whether each message of a subscription needs its own permission check.
-func screened(p *auth.Permissions, s *Sub) bool {
-	return p.Grants() != nil || p.Filtered(s.subject, s.queue)
+func screened(id *Identity, s *Sub) bool {
+	return id.Permissions.Grants() != nil || id.Former != nil || id.Permissions.Filtered(s.subject, s.queue)
 }
 
 // mayReceive reports whether the client's permissions let one of its subscriptions receive a message.
@@ -138,10 +140,13 @@ func (c *Client) mayReceive(st *state, d *delivery, s *Sub) bool {
 	return !st.identity.Permissions.Denies(d.msg.Subject, s.queue) && c.shows(st, d, s)
 }
 
-// shows reports whether the client's grants, if it has any, let it receive a message.
+// shows reports whether the client's grants let it receive a message, or else whether it has not lost that watch.
 func (c *Client) shows(st *state, d *delivery, s *Sub) bool {
+	if st.identity.Permissions.Grants() == nil {
+		return !c.revokes(st, d, s)
+	}
 	guard := st.account.broker.Guard
-	return st.identity.Permissions.Grants() == nil || guard != nil && guard.Shows(Recipient{c, st, s, d}, d.msg)
+	return guard != nil && guard.Shows(Recipient{c, st, s, d}, d.msg)
 }
 
 // succeeds asks Guard.Succeeds about a client's subscription.

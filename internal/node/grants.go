@@ -38,6 +38,11 @@ func (n *node) lookUpUser(account, user string) (p *auth.Permissions, gone bool)
 	return n.front.Users().Lookup(account, user)
 }
 
+// stores implements authz.Guard.Stores.
+func (n *node) stores(account, stream string) bool {
+	return n.cluster != nil && n.cluster.Stream(account, stream) != nil
+}
+
 const (
 	reviewEvery    = time.Second // logins are reviewed in batches, because a review visits every consumer
 	reviewUsersMax = 16 << 10    // the users whose last permissions are remembered

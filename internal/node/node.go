@@ -241,7 +241,7 @@ func (n *node) writePidFile() error {
 func (n *node) makeFront() error {
 	c := n.cfg.Load()
 	n.broker = broker.New()
-	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain, Users: n.lookUpUser, Forwards: n.forwardsAPI, Copies: copiers{n}}
+	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain, Users: n.lookUpUser, Forwards: n.forwardsAPI, Stores: n.stores, Copies: copiers{n}}
 	n.broker.Classifier = delivery.Classifier{}
 	n.broker.WaitingMax = waitingMax()
 	n.broker.Granted = n.reviews.login

@@ -100,7 +100,7 @@ func (c *conn) loginFailed(account string, err error) {
 	})
 }
 
-// Authorize implements auth.Conn. It ends the subscriptions, and the HTTP watch, that the identity does not permit.
+// Authorize implements auth.Conn. It ends the subscriptions, and the watches, that the identity does not permit.
 func (c *conn) Authorize(id auth.Identity) {
 	if c.ending.Load() {
 		return
@@ -113,7 +113,8 @@ func (c *conn) Authorize(id auth.Identity) {
 	c.mu.identity = id
 	traits := c.mu.traits
 	c.mu.Unlock()
-	who := broker.Identity{User: id.User, Claimed: id.Claimed, Permissions: id.Permissions, SubsMax: subs}
+	who := broker.Identity{User: id.User, Claimed: id.Claimed, Permissions: id.Permissions, Former: id.Former, SubsMax: subs}
+	before := c.client.Permissions()
 	ended := c.client.Bind(c.srv.broker.Account(id.Account), who, traits)
 	for _, s := range ended {
 		c.client.SendErr(nil, broker.DeniedSubscription(s.Subject(), s.Queue()).Error())
@@ -123,6 +124,9 @@ func (c *conn) Authorize(id auth.Identity) {
 		c.client.Flush()
 	}
 	c.endDeniedWatch()
+	if !c.relayed && c.client.LostWatches(before) { // Clients create their watchers again after a reconnect.
+		c.leave(PermissionsNarrowed)
+	}
 	c.ownPayload.Store(int64(id.Limits.Payload))
 	if subs != 0 && c.client.NumSubscriptions() > max(subs, 0) {
 		c.fail(broker.ErrTooManySubs, MaxSubscriptionsExceeded) // The limit was lowered.

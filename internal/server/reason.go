@@ -33,6 +33,7 @@ const (
 	SessionEnded
 	ServerSlow
 	ServerExcluded
+	PermissionsNarrowed
 )
 
 var reasonTexts = [...]string{
@@ -62,6 +63,7 @@ var reasonTexts = [...]string{
 	SessionEnded:                  "Session Ended",
 	ServerSlow:                    "Server Not Keeping Up",
 	ServerExcluded:                "Server Not A Member",
+	PermissionsNarrowed:           "Permissions Narrowed",
 }
 
 func (r Reason) String() string {
@@ -85,7 +87,7 @@ func (r Reason) told() bool {
 func (r Reason) limits() bool {
 	switch r {
 	case MaxConnectionsExceeded, MaxAccountConnectionsExceeded, MaxSubscriptionsExceeded, MaxPayloadExceeded, MaxControlLineExceeded,
-		AuthenticationExpired, CredentialsRevoked:
+		AuthenticationExpired, CredentialsRevoked, PermissionsNarrowed:
 		return true
 	}
 	return false

@@ -116,7 +116,7 @@ func (c *conn) log() *slog.Logger {
 func (c *conn) establish() {
 	o, id := c.svc.options(), c.identity.Load()
 	a := c.svc.account(id.Account)
-	c.client.Bind(a, broker.Identity{User: id.User, Claimed: id.Claimed, Permissions: id.Permissions}, broker.Traits{Name: c.remoteName, Headers: c.headers})
+	c.client.Bind(a, broker.Identity{User: id.User, Claimed: id.Claimed, Permissions: id.Permissions, Former: id.Former}, broker.Traits{Name: c.remoteName, Headers: c.headers})
 	a.HideReplies()
 	c.perms.setLocalSubjects(a == o.Broker.System(), o.APISharing[a.Name()])
 	if c.beyond.Hub && c.remoteDomain != "" {

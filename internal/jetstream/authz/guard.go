@@ -25,6 +25,9 @@ type Guard struct {
 	// configuration, because subscriptions can change between the check and the routing. It may be nil.
 	Forwards func(account string) bool
 
+	// Stores reports whether an account has a stream in this domain. It may be nil.
+	Stores func(account, stream string) bool
+
 	Copies Copies // may be nil
 }
 
