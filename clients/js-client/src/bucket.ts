@@ -1,17 +1,17 @@
 // The calls of an open bucket.
 import type { Msg } from "@nats-io/transport-node";
-import { type CallOptions, checkTimeout, type Core } from "./core.js";
+import type { Core } from "./core.js";
 import { checkFilter } from "./feed.js";
 import { Lease } from "./lease.js";
+import { type Ack, type ApiReply, directReply, expectedRevision, headersOf, type Stored } from "./portable/api.js";
+import { nanosPerMs } from "./portable/contender.js";
+import { CleatError, Unavailable } from "./portable/errors.js";
+import { acquire, Lock } from "./portable/lock.js";
+import { type CallOptions, checkOptions, now, timerMax } from "./portable/options.js";
+import { Update, type Work } from "./portable/transaction.js";
+import { checkTTL, encode, type Entry, expected, type Fields, int64, lifetime, type PutOptions, StoredEntry } from "./portable/values.js";
 import { Registration } from "./register.js";
 import { View } from "./view.js";
-import { type Ack, type ApiReply, directReply, expectedRevision, headersOf, type Stored } from "./portable/api.js";
-import { nanosPerMs, now } from "./portable/contender.js";
-import { LockError, Unavailable } from "./portable/errors.js";
-import { acquire, Lock } from "./portable/lock.js";
-import { timerMax } from "./portable/renewals.js";
-import { Update, type Work } from "./portable/transaction.js";
-import { checkOptions, checkTTL, encode, type Entry, type Fields, int64, lifetime, type PutOptions, StoredEntry } from "./portable/values.js";
 
 /** HoldOptions describe the acquisition of a lock. The timeout and the signal end only the wait. */
 export interface HoldOptions extends CallOptions {
@@ -74,7 +74,7 @@ export class Bucket {
     const core = this.#core;
     core.subject(key);
     checkOptions(options, "timeout", "signal");
-    return entryOf(key, await core.persist(`read ${this.name} > ${key}`, "read", options, (timeout) => core.get(key, core.direct, timeout)));
+    return entryOf(key, await core.persist(`read ${this.name} > ${key}`, "read", options, (timeout) => core.get(key, core.direct, timeout())));
   }
 
   /** put stores a value. The key loses a TTL or a lease that is not given again. Unless it is at a given revision, put throws "conflict". */
@@ -107,17 +107,17 @@ export class Bucket {
     const [action, subject] = [`touch ${this.name} > ${key}`, `${core.api}CLEAT.TOUCH.${this.name}.${key}`];
     const message = ttl === undefined ? undefined : { subject, value: encode(`{"ttl":${nanos(ttl)}}`) };
     let unserved = 0;
-    return core.persist(action, message ? "write" : "read", options, async (timeout) => {
+    return core.persist(action, message ? "readAndWrite" : "read", options, async (timeout) => {
       core.requireOrigin(action);
       try {
         // A late copy of a touch with a TTL could undo a longer TTL, so it is not repeated.
-        const found = message ? await core.write([message], timeout, key, signal, directReply) : directReply(await core.repeatable(subject, "{}", timeout));
+        const found = message ? await core.write([message], timeout(), key, signal, directReply) : directReply(await core.repeatable(subject, "{}", timeout()));
         return entryOf(key, core.entry(found, "touch", key));
       } catch (error) {
         if (!(error instanceof Unavailable) || !error.message.includes("no responders")) throw error;
-        await core.load(timeout); // It fails if the server answers nothing else either.
+        await core.load(timeout()); // It fails if the server answers nothing else either.
         unserved++;
-        throw unserved < unservedMax ? error : new LockError("unsupported", `cannot ${action}: upgrade the servers to cleat 0.13 or later`);
+        throw unserved < unservedMax ? error : new CleatError("unsupported", `cannot ${action}: upgrade the servers to cleat 0.13 or later`);
       }
     });
   }
@@ -135,10 +135,10 @@ export class Bucket {
     const action = `increment ${this.name} > ${key}`;
     const body = `{"amount":${int64(amount)}${ttl === undefined ? "" : `,"ttl":${nanos(ttl)}`}}`;
     const message = { subject: `${core.api}CLEAT.INCR.${this.name}.${key}`, value: encode(body) };
-    const { digits = "0" } = await core.persist(action, "write", options, (timeout) => core.store(action, key, message, timeout, signal, counted));
+    const { digits = "0" } = await core.persist(action, "write", options, (timeout) => core.store(action, key, message, timeout(), signal, counted));
     if (typeof amount === "bigint") return BigInt(digits);
     if (Number.isSafeInteger(Number(digits))) return Number(digits);
-    throw new LockError("unknown", `the increment of ${key} was stored, but its result ${digits} exceeds 2^53, so the amount must be a bigint`);
+    throw new CleatError("unknown", `the increment of ${key} was stored, but its result ${digits} exceeds 2^53, so the amount must be a bigint`);
   }
 
   /** range yields the keys that match a filter, in byte order. Keys can change between its pages. */
@@ -150,7 +150,7 @@ export class Bucket {
     do {
       const [subject, began] = [`CLEAT.RANGE.KV_${this.name}.${core.keyPrefix}${filter}`, now()];
       const request = { after, values: true, limit: 10_000, max_bytes: size };
-      const page = await core.persist(action, "read", options, (timeout) => core.call<Page>(action, subject, request, timeout));
+      const page = await core.persist(action, "read", options, (timeout) => core.call<Page>(action, subject, request, timeout()));
       size = Math.min(Math.max(Math.floor(size * pageTime / Math.max(now() - began, pageTime / 4)), pageBytesMin), pageBytesMax);
       for (const { key, value, revision } of page.keys ?? []) yield new StoredEntry(key, new Uint8Array(Buffer.from(value ?? "", "base64")), revision);
       after = page.next ?? "";
@@ -162,19 +162,18 @@ export class Bucket {
    * conflict or an outage, the work runs again, so it must have no other effects.
    */
   async update<T>(work: Work<T>, options: CallOptions = {}): Promise<T> {
-    const { timeout = this.#core.link.timeout, signal } = checkOptions(options, "timeout", "signal");
-    return new Update(this.#core).run(work, { timeout: checkTimeout(timeout), signal });
+    return new Update(this.#core).run(work, checkOptions(options, "timeout", "signal"));
   }
 
   /** view loads the keys that match a filter, and follows them until it is closed. The timeout does not limit a load that makes progress. */
   async view(filter = ">", options: CallOptions = {}): Promise<View> {
     const { timeout = this.#core.link.timeout, signal } = checkOptions(options, "timeout", "signal");
-    return View.open(this.#core, checkFilter(filter), checkTimeout(timeout), signal);
+    return View.open(this.#core, checkFilter(filter), timeout, signal);
   }
 
   /** withLock runs work under a lock, and releases it afterwards. If the lock was lost before the work ended, it throws the loss. */
   async withLock<T>(key: string, work: (lock: Lock) => T | Promise<T>, options: HoldOptions = {}): Promise<T> {
-    if (typeof work !== "function") throw new LockError("invalid", "the second argument of withLock must be a function");
+    if (typeof work !== "function") throw new CleatError("invalid", "the second argument of withLock must be a function");
     return Lock.run(await this.lock(key, options), work);
   }
 
@@ -189,12 +188,12 @@ export class Bucket {
   }
 
   /** observe yields the holder of a lock, or null, now and after each change, until the signal aborts. A slow reader skips to the latest. */
-  async *observe(key: string, options: { signal?: AbortSignal } = {}): AsyncGenerator<Leader | null, void> {
+  async *observe(key: string, options: CallOptions = {}): AsyncGenerator<Leader | null, void> {
     this.#core.subject(key);
-    const view = await this.view(key, checkOptions(options, "signal"));
+    const view = await this.view(key, options);
     try {
       let shown = "";
-      for await (const snapshot of view.updates(options)) {
+      for await (const snapshot of view.updates({ signal: options.signal })) {
         const entry = snapshot.get(key);
         const leader = entry ? { value: entry.string(), token: entry.revision } : null;
         if (JSON.stringify(leader) === shown) continue;
@@ -222,22 +221,17 @@ export class Bucket {
   }
 
   #acquire(key: string, options: HoldOptions, once: boolean): Promise<Lock | null> {
-    const { value = "", timeout = once ? this.#core.link.timeout : Infinity } = checkOptions(options, "ttl", "value", "timeout", "signal");
-    return acquire(this.#core, key, { ...options, timeout, value: new TextDecoder().decode(encode(value)) }, once);
+    const { timeout = once ? this.#core.link.timeout : Infinity } = checkOptions(options, "ttl", "value", "timeout", "signal");
+    return acquire(this.#core, key, { ...options, timeout }, once);
   }
 
   async #write(verb: string, key: string, value: Uint8Array, fields: Fields, options: Conditional): Promise<number> {
     const core = this.#core;
-    const { revision, signal } = options;
-    // A revision from a missing entry, as in `entry?.revision`, must not make the write unconditional.
-    if ("revision" in options) {
-      if (revision === undefined || !Number.isSafeInteger(revision) || revision < 0) {
-        throw new LockError("invalid", `invalid revision ${revision}: for a key without a value, call create`);
-      }
-      fields[expectedRevision] = `${revision}`;
-    }
+    const { signal } = options;
+    const revision = expected(options);
+    if (revision !== undefined) fields[expectedRevision] = `${revision}`;
     const message = { subject: core.writePrefix + core.subject(key), value, headers: Object.keys(fields).length > 0 ? headersOf(fields) : undefined };
     const action = `${verb} ${this.name} > ${key}`;
-    return (await core.persist(action, "write", options, (timeout) => core.store<Ack>(action, key, message, timeout, signal))).seq;
+    return (await core.persist(action, "write", options, (timeout) => core.store<Ack>(action, key, message, timeout(), signal))).seq;
   }
 }

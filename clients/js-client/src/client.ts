@@ -1,11 +1,11 @@
 // Opens buckets on a connection.
 import type { NatsConnection } from "@nats-io/transport-node";
 import { Bucket } from "./bucket.js";
-import { type CallOptions, checkTimeout, Core, defaultTimeout } from "./core.js";
+import { Core, defaultTimeout } from "./core.js";
 import { Link } from "./link.js";
-import type { Watchdog } from "./watchdog.js";
 import { requireMovable } from "./portable/failover.js";
-import { checkOptions } from "./portable/values.js";
+import { type CallOptions, checkOptions } from "./portable/options.js";
+import type { Watchdog } from "./watchdog.js";
 
 export interface ClientOptions {
   /** The default timeout of each call, in milliseconds: 10,000. */
@@ -25,7 +25,7 @@ export class Client {
   constructor(nc: NatsConnection, options: ClientOptions = {}, watchdog?: Watchdog) {
     const { timeout = defaultTimeout, switchServers = false } = checkOptions(options, "timeout", "switchServers");
     if (switchServers) requireMovable(nc);
-    this.link = new Link(nc, checkTimeout(timeout), switchServers, watchdog);
+    this.link = new Link(nc, timeout, switchServers, watchdog);
   }
 
   /** nc is the official client's connection. */
@@ -37,7 +37,7 @@ export class Client {
   async bucket(name: string, options: CallOptions & { create?: boolean; domain?: string } = {}): Promise<Bucket> {
     const { create = false, domain } = checkOptions(options, "create", "domain", "timeout", "signal");
     const core = new Core(this.link, name, domain);
-    await core.persist(`open ${name}`, "open", options, (timeout) => create ? core.loadOrCreate(timeout) : core.load(timeout));
+    await core.persist(`open ${name}`, "open", options, (timeout) => create ? core.loadOrCreate(timeout) : core.load(timeout()));
     return new Bucket(core);
   }
 

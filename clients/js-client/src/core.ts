@@ -1,19 +1,20 @@
 // An open bucket's requests, and their retries.
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Msg } from "@nats-io/transport-node";
+import type { Gate } from "./gate.js";
 import type { Link } from "./link.js";
-import { type ApiReply, BucketApi, type Message, settled } from "./portable/api.js";
-import { nanosPerMs, now } from "./portable/contender.js";
-import { LockError, Unavailable, unlessAborted } from "./portable/errors.js";
-import { timerMax } from "./portable/renewals.js";
+import { type ApiReply, aRead, aWrite, BucketApi, type Load, type Message, settled } from "./portable/api.js";
+import { nanosPerMs } from "./portable/contender.js";
+import { CleatError, Unavailable, unlessAborted } from "./portable/errors.js";
+import { type CallOptions, Deadline } from "./portable/options.js";
 
-/** CallOptions limit a call. */
-export interface CallOptions {
-  /** How long the call retries, in milliseconds. The default is that of the client. */
-  timeout?: number;
-  /** Cancels the call. If a write has been sent, the error has the code "unknown". */
-  signal?: AbortSignal;
-}
+/** A control request, such as a lease's renewal, is safe to repeat, and waits behind no other request. */
+const loads = {
+  open: { reads: false, writes: false },
+  control: { reads: false, writes: false },
+  read: aRead,
+  write: aWrite,
+  readAndWrite: { reads: true, writes: true },
+} satisfies Record<string, Load>;
 
 const nameInUse = 10058;
 
@@ -24,40 +25,35 @@ const nameMax = 252;
 export const defaultTimeout = 10_000;
 export const retryPause = 100;
 export const firstReadTimeout = 3000;
-/** A shorter last attempt would often make the outcome of a write unknown. */
-export const attemptMin = 1000;
+const reloadTimeout = 1000;
 
-export function checkTimeout(timeout: number): number {
-  if (!(typeof timeout === "number" && timeout > 0 && (timeout <= timerMax || timeout === Infinity))) {
-    throw new LockError("invalid", `invalid timeout ${timeout}: use milliseconds, above 0 and up to 24 days`);
-  }
-  return Math.min(timeout, timerMax);
-}
-
-export const hasCode = (error: unknown, ...codes: LockError["code"][]): error is LockError => error instanceof LockError && codes.includes(error.code);
+export const hasCode = (error: unknown, ...codes: CleatError["code"][]): error is CleatError => error instanceof CleatError && codes.includes(error.code);
 
 /** Core is a BucketApi on a Link. It remembers how the bucket is read. */
 export class Core extends BucketApi {
   direct = true;
   protected override verb = "use";
   protected override missing = "missing" as const;
+  readonly #gate: Gate;
   #mirror = false;
   #reloading: Promise<void> | undefined;
 
   constructor(readonly link: Link, name: string, domain: string | undefined) {
     super(link, name, { domain, switchServers: link.switchServers });
     if (name.length > nameMax || (domain ?? "").length > nameMax) {
-      throw new LockError("invalid", `the name of a bucket or a domain has at most ${nameMax} characters`);
+      throw new CleatError("invalid", `the name of a bucket or a domain has at most ${nameMax} characters`);
     }
+    this.timeout = link.timeout;
+    this.#gate = link.gate(this.api + name);
   }
 
   override subject(key: string): string {
-    if (key?.length > keyMax) throw new LockError("invalid", `invalid key of ${key.length} characters: the limit is ${keyMax}`);
+    if (key?.length > keyMax) throw new CleatError("invalid", `invalid key of ${key.length} characters: the limit is ${keyMax}`);
     return super.subject(key);
   }
 
   requireOrigin(action: string): void {
-    if (this.#mirror) throw new LockError("unsupported", `cannot ${action}: the bucket is a mirror; open its origin`);
+    if (this.#mirror) throw new CleatError("unsupported", `cannot ${action}: the bucket is a mirror; open its origin`);
   }
 
   async load(timeout: number): Promise<void> {
@@ -68,9 +64,9 @@ export class Core extends BucketApi {
     this.keyPrefix = `$KV.${mirror && !mirror.subject_transforms?.length ? mirror.name.replace(/^KV_/, "") : this.name}.`;
   }
 
-  async loadOrCreate(timeout: number): Promise<void> {
+  async loadOrCreate(timeout: () => number): Promise<void> {
     try {
-      return await this.load(timeout);
+      return await this.load(timeout());
     } catch (error) {
       if (!hasCode(error, "missing")) throw error;
     }
@@ -85,34 +81,44 @@ export class Core extends BucketApi {
       allow_rollup_hdrs: true,
       allow_msg_ttl: true,
       subject_delete_marker_ttl: 1000 * nanosPerMs,
-    }, timeout);
+      metadata: { "cleat.compact_after": "24h" },
+    }, timeout());
     if (reply.error && reply.error.err_code !== nameInUse) throw this.failure(`create ${this.name}`, reply);
-    return this.load(timeout);
+    return this.load(timeout());
   }
 
-  /** persist calls `attempt` with its timeout until it does not throw Unavailable. An attempt to write must obey the signal itself. */
-  async persist<T>(action: string, kind: "open" | "read" | "write", options: CallOptions, attempt: (timeout: number) => Promise<T>): Promise<T> {
-    const { timeout, signal } = options;
-    const limit = timeout === undefined ? this.link.timeout : checkTimeout(timeout);
-    const end = now() + limit;
-    for (let patience = kind === "write" ? limit : firstReadTimeout; ; patience *= 2) {
+  override admit<T>(load: Load, deadline: Deadline, send: () => Promise<T>): Promise<T> {
+    const sendIfConnected = async () => {
+      if (!this.link.connected) await this.link.ready(deadline.left, deadline.signal);
+      deadline.signal?.throwIfAborted();
+      return send();
+    };
+    return load.reads || load.writes ? this.#gate.pass(load, deadline, sendIfConnected) : sendIfConnected();
+  }
+
+  /**
+   * persist calls `attempt` until it does not throw Unavailable. Its argument returns the timeout for each request. An attempt
+   * to write must obey the signal itself.
+   */
+  async persist<T>(action: string, kind: keyof typeof loads, options: CallOptions, attempt: (timeout: () => number) => Promise<T>): Promise<T> {
+    const deadline = new Deadline(options, this.timeout);
+    const load = loads[kind];
+    for (let patience = firstReadTimeout; ; patience *= 2) {
+      const timeout = () => load.writes ? deadline.forWrite(deadline.timeout) : deadline.forRead(patience);
       try {
-        if (!this.link.connected) await this.link.ready(end - now(), signal);
-        signal?.throwIfAborted();
-        const result = attempt(Math.min(patience, limit, Math.max(end - now(), attemptMin)));
-        return await (kind === "write" ? result : unlessAborted(result, signal));
+        const result = this.admit(load, deadline, () => attempt(timeout));
+        return await (load.writes ? result : unlessAborted(result, deadline.signal));
       } catch (error) {
         if (!(error instanceof Unavailable)) throw error;
-        if (now() + retryPause < end) await sleep(retryPause);
-        if (now() + retryPause < end && kind !== "open") await unlessAborted(this.reload(), signal);
-        if (now() + retryPause >= end) throw new LockError("timeout", `cannot ${action} within ${limit} ms: ${error.message}`);
+        await deadline.backOff(retryPause, action, error.message);
+        if (kind !== "open" && !await deadline.wait(this.reload())) throw deadline.expired(action, error.message);
       }
     }
   }
 
   /** reload looks for the cause of a failure: the bucket may be deleted or edited, or the server cut off. */
   reload(): Promise<void> {
-    this.#reloading ??= this.load(attemptMin).catch((error: unknown) => {
+    this.#reloading ??= this.load(reloadTimeout).catch((error: unknown) => {
       if (!(error instanceof Unavailable)) throw error;
     }).finally(() => (this.#reloading = undefined));
     return this.#reloading;
@@ -133,5 +139,9 @@ export class Core extends BucketApi {
     const reply = await this.write([message], timeout, key, signal, decode);
     if (reply.error) throw this.failure(action, settled(reply));
     return reply as R;
+  }
+
+  protected override requestOnce({ subject, value, headers }: Message, timeout: number): Promise<Msg> {
+    return this.link.request(subject, value, { headers, timeout, once: true });
   }
 }

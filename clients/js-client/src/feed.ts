@@ -3,8 +3,9 @@ import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import { type Core, firstReadTimeout, keyMax } from "./core.js";
 import { tick } from "./link.js";
 import { isMarker } from "./portable/api.js";
-import { nanosPerMs, now } from "./portable/contender.js";
-import { LockError, Unavailable } from "./portable/errors.js";
+import { nanosPerMs } from "./portable/contender.js";
+import { now } from "./portable/options.js";
+import { CleatError, Unavailable } from "./portable/errors.js";
 import { type Entry, StoredEntry } from "./portable/values.js";
 
 interface Start {
@@ -66,7 +67,7 @@ const renewIntervalRemote = 60_000;
 
 export function checkFilter(filter: string): string {
   if (typeof filter !== "string" || filter.length > keyMax || !/^(([-/=\w]+|\*)\.)*([-/=\w]+|\*|>)$/.test(filter)) {
-    throw new LockError("invalid", `invalid filter ${JSON.stringify(String(filter).slice(0, 80))}: * stands for one token between dots, and > for the rest`);
+    throw new CleatError("invalid", `invalid filter ${JSON.stringify(String(filter).slice(0, 80))}: * stands for one token between dots, and > for the rest`);
   }
   return filter;
 }
@@ -130,7 +131,7 @@ export class Feed {
         .catch((cause: unknown) => this.#end?.(cause));
     });
     clearInterval(timer);
-    subscription.unsubscribe();
+    core.link.retire(subscription);
     if (error) throw error;
   }
 
@@ -145,7 +146,7 @@ export class Feed {
     this.#heard = now();
     if (this.#settled) this.#whole = this.#heard;
     try {
-      if (denial) throw new LockError("refused", `cannot view ${this.core.name}: ${denial.message}`, { cause: denial });
+      if (denial) throw new CleatError("refused", `cannot view ${this.core.name}: ${denial.message}`, { cause: denial });
       const { headers, reply } = message;
       if (reply?.startsWith("$JS.ACK.")) this.#change(message, reply, headers);
       else if (headers?.code !== 100) throw new Incomplete(headers?.description || "the server has ended the feed");

@@ -1,7 +1,8 @@
 // Leases: keys that end together when their holder stops renewing.
-import type { CallOptions, Core } from "./core.js";
-import { nanosPerMs, now } from "./portable/contender.js";
+import type { Core } from "./core.js";
+import { nanosPerMs } from "./portable/contender.js";
 import { Unavailable, unlessAborted } from "./portable/errors.js";
+import { type CallOptions, now } from "./portable/options.js";
 import { Renewals } from "./portable/renewals.js";
 
 const revokeWait = 5000;
@@ -20,8 +21,8 @@ export function renew(core: Core, id: string, timeout: number): Promise<{ keys?:
 /** revoke ends a lease. During an outage, that continues in the background until the lease has expired anyway. */
 export async function revoke(core: Core, id: string, ttl: number): Promise<void> {
   const action = `revoke lease ${id}`;
-  const revoked = core.persist(action, "read", { timeout: Math.max(ttl, core.link.timeout) }, (timeout) =>
-    core.call(action, `CLEAT.LEASE.REVOKE.${core.name}.${id}`, {}, timeout));
+  const revoked = core.persist(action, "control", { timeout: Math.max(ttl, core.link.timeout) }, (timeout) =>
+    core.call(action, `CLEAT.LEASE.REVOKE.${core.name}.${id}`, {}, timeout()));
   await unlessAborted(revoked, AbortSignal.timeout(revokeWait)).catch(() => {});
 }
 
@@ -43,9 +44,9 @@ export class Lease {
 
   /** @internal */
   static async grant(core: Core, ttl: number, options: CallOptions): Promise<Lease> {
-    const granted = await core.persist(`grant a lease in ${core.name}`, "read", options, async (timeout) => {
+    const granted = await core.persist(`grant a lease in ${core.name}`, "control", options, async (timeout) => {
       const sent = now();
-      const id = await grant(core, ttl, timeout);
+      const id = await grant(core, ttl, timeout());
       // Too little of the lease may be left to start work.
       if (now() - sent > ttl / 2) throw new Unavailable("replies take more than half of the TTL; raise the TTL");
       return { id, sent };

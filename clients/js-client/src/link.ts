@@ -4,11 +4,12 @@ import {
   createInbox, type Msg, type NatsConnection, NoRespondersError, type Payload, type PublishOptions, RequestError, type RequestOptions,
   type ServerInfo, type Subscription,
 } from "@nats-io/transport-node";
-import type { Watchdog } from "./watchdog.js";
-import { type Connection } from "./portable/api.js";
-import { now } from "./portable/contender.js";
-import { LockError, Unavailable } from "./portable/errors.js";
+import { Gate } from "./gate.js";
+import type { Connection } from "./portable/api.js";
+import { CleatError, messageOf, Unavailable } from "./portable/errors.js";
+import { now } from "./portable/options.js";
 import { dropStaleSockets, isConnected, optionsOf, socketOf } from "./portable/private.js";
+import type { Watchdog } from "./watchdog.js";
 
 export const tick = 100;
 /** A tick that is this late means that the event loop was blocked. */
@@ -18,24 +19,45 @@ const pauseMin = 500;
 const busyFor = 1000;
 const extensionMax = 120_000;
 
+// A stopping server closes the connection, and forwards the replies that it still owes once all of the client's inboxes
+// are subscribed on another server. It waits three seconds for that.
+const lateReplyWait = 4000;
+const inboxLinger = 1000;
+
+/** A reply of more bytes ends the growth of a burst; see Gate. */
+const smallReplyMax = 16 << 10;
+
+interface LinkRequestOptions extends RequestOptions {
+  /** The request is a write, so it awaits a late reply after the server has closed the connection. */
+  once?: boolean;
+}
+
 interface Pending {
   subject: string;
   deadline: number;
+  once: boolean;
+  /** orphaned is true if the request's connection is lost. */
+  orphaned: boolean;
   resolve(reply: Msg): void;
   reject(error: Error): void;
 }
 
 /**
  * Link is a connection for a BucketApi. It differs from the official client's request in three ways. It waits
- * for the connection, so Unavailable proves that it was not sent. It fails as soon as the connection is lost. And it does not
- * time out while a large message is in transit.
+ * for the connection, so Unavailable proves that it was not sent. Unless it is a write, it fails as soon as the connection
+ * is lost. And it does not time out while a large message is in transit.
  */
 export class Link implements Connection {
   /** disconnects counts the lost connections. */
   disconnects = 0;
+  /** left is true while the client is moving away from a server of its own accord. */
+  left = false;
+  largeReplies = 0;
 
   readonly #pending = new Map<string, Pending>(); // by reply subject
   readonly #denials = new Map<string, { count: number; error: Error }>(); // by subject
+  readonly #gates = new Map<string, Gate>(); // by bucket
+  readonly #retired: Subscription[] = [];
   readonly #inbox: string;
   readonly #timer: NodeJS.Timeout;
   #subscription: Subscription | undefined;
@@ -44,6 +66,7 @@ export class Link implements Connection {
   #id = 0;
   #checkedAt = now();
   #busyAt = -busyFor;
+  #reconnectedAt = -inboxLinger;
   #closed = false;
 
   constructor(readonly nc: NatsConnection, readonly timeout: number, readonly switchServers: boolean, readonly watchdog?: Watchdog) {
@@ -73,53 +96,73 @@ export class Link implements Connection {
     return createInbox(optionsOf(this.nc).inboxPrefix);
   }
 
+  /** retire ends a subscription to an inbox. After a lost connection, that has to wait for the server's late replies. */
+  retire(subscription: Subscription): void {
+    this.#retired.push(subscription);
+    this.#dropRetired();
+  }
+
+  gate(bucket: string): Gate {
+    const gate = this.#gates.get(bucket) ?? new Gate(this);
+    this.#gates.set(bucket, gate);
+    return gate;
+  }
+
   overdue(deadline: number): boolean {
     const time = now();
     return time > deadline && (time > this.#busyAt + busyFor || time > deadline + extensionMax);
   }
 
   reconnect(): Promise<void> {
-    if (isConnected(this.nc)) socketOf(this.nc)?.destroy?.(); // The client would wait for the server to take all unsent bytes.
+    if (!isConnected(this.nc)) return Promise.resolve();
+    this.left = true;
+    socketOf(this.nc)?.destroy?.(); // The client would wait for the server to take all unsent bytes.
     return this.nc.reconnect();
+  }
+
+  outage(): Unavailable {
+    return new Unavailable(`no server is connected${this.#lastError}`);
   }
 
   /** ready waits for the connection. */
   async ready(timeout: number, signal?: AbortSignal): Promise<void> {
     for (const end = now() + timeout; !this.connected;) {
       signal?.throwIfAborted();
-      if (this.isClosed()) throw new LockError("refused", "the connection is closed");
-      if (now() >= end) throw new Unavailable(`no server is connected${this.#lastError}`);
+      if (this.isClosed()) throw new CleatError("refused", "the connection is closed");
+      if (now() >= end) throw this.outage();
       this.#ticked ??= sleep(tick / 4).then(() => (this.#ticked = undefined));
       await this.#ticked;
     }
   }
 
   publish(subject: string, payload?: Payload, options?: PublishOptions): void {
-    if (!this.connected) throw new Unavailable("no server is connected");
+    if (!this.connected) throw this.outage();
     this.nc.publish(subject, payload, options);
   }
 
-  request(subject: string, payload?: Payload, options: RequestOptions = { timeout: this.timeout }): Promise<Msg> {
+  request(subject: string, payload?: Payload, options: LinkRequestOptions = { timeout: this.timeout }): Promise<Msg> {
     const deadline = now() + options.timeout;
     const send = () => new Promise<Msg>((resolve, reject) => {
       this.#subscription ??= this.nc.subscribe(`${this.#inbox}.*`, { callback: (error, reply) => this.#receive(error, reply) });
       const reply = `${this.#inbox}.${this.#id++}`;
       this.publish(subject, payload, { reply, headers: options.headers });
-      this.#pending.set(reply, { subject, deadline, resolve, reject });
+      this.#pending.set(reply, { subject, deadline, once: options.once ?? false, orphaned: false, resolve, reject });
     });
     return this.connected ? send() : this.ready(options.timeout).then(send);
   }
 
   /** note records an error of the connection, which explains later timeouts. */
   note(error: unknown): void {
-    this.#lastError = `; the connection's last error was: ${error instanceof Error ? error.message : String(error)}`;
+    this.#lastError = `; the connection's last error was: ${messageOf(error)}`;
   }
 
   close(): void {
     this.#closed = true;
     clearInterval(this.#timer);
     this.#subscription?.unsubscribe();
+    this.#dropRetired();
     this.#fail(() => true, new Error("the connection was closed"));
+    this.#advanceGates();
   }
 
   #receive(error: Error | null, reply: Msg): void {
@@ -130,6 +173,7 @@ export class Link implements Connection {
     }
     const pending = this.#pending.get(reply.subject);
     this.#pending.delete(reply.subject);
+    if (reply.data.length > smallReplyMax) this.largeReplies++;
     if (!pending) return;
     if (reply.data.length === 0 && reply.headers?.code === 503) pending.reject(new RequestError("no responders", { cause: new NoRespondersError(pending.subject) }));
     else pending.resolve(reply);
@@ -139,10 +183,12 @@ export class Link implements Connection {
     for await (const status of this.nc.status()) {
       if (this.#closed) return;
       if (status.type === "disconnect") {
-        this.disconnects++;
-        this.#fail(() => true, new Error("the connection was lost"));
+        this.#disconnected();
       } else if (status.type === "reconnect") {
         this.#lastError = "";
+        this.#reconnectedAt = now();
+        this.left = false;
+        this.#advanceGates();
       } else if (status.type === "error") {
         const { error } = status;
         const { operation, subject = "" } = error as { operation?: string; subject?: string };
@@ -153,12 +199,32 @@ export class Link implements Connection {
     this.close();
   }
 
+  #disconnected(): void {
+    this.disconnects++;
+    this.#fail(({ once }) => this.left || !once, new Error("the connection was lost"));
+    for (const pending of this.#pending.values()) {
+      pending.orphaned = true;
+      pending.deadline = Math.min(pending.deadline, now() + lateReplyWait);
+    }
+  }
+
+  #advanceGates(): void {
+    for (const gate of this.#gates.values()) gate.advance();
+  }
+
+  #dropRetired(): void {
+    const settled = this.connected && now() > this.#reconnectedAt + inboxLinger;
+    if (!settled && !this.isClosed()) return;
+    for (const subscription of this.#retired.splice(0)) subscription.unsubscribe();
+  }
+
   #check(): void {
     const time = now();
     const paused = time - this.#checkedAt > tick + pauseMin;
     this.#checkedAt = time;
     if (this.watchdog?.check(time, paused) || paused) this.#busyAt = time; // After a pause, replies may be waiting in the socket.
     if (this.watchdog?.hung(time)) this.reconnect().catch(() => {}); // The next request reports a closed connection.
+    this.#dropRetired();
     for (const [denied, { count, error }] of this.#denials) {
       // The denial omits the server's own domain.
       const matches = ({ subject }: Pending) => [subject, subject.replace(domain, "$JS.API."), subject.replace(domain, "")].includes(denied);
@@ -167,10 +233,10 @@ export class Link implements Connection {
       this.#denials.delete(denied);
       this.#fail(matches, error);
     }
-    for (const [inbox, { deadline, reject }] of this.#pending) {
+    for (const [inbox, { deadline, orphaned, reject }] of this.#pending) {
       if (!this.overdue(deadline)) continue;
       this.#pending.delete(inbox);
-      reject(new Error(`timeout${this.#lastError}`));
+      reject(new Error(`${orphaned ? "the connection was lost" : "timeout"}${this.#lastError}`));
     }
   }
 

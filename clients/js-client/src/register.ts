@@ -1,13 +1,14 @@
 // Registrations: keys that exist while their process runs.
 import { setTimeout as sleep } from "node:timers/promises";
-import { attemptMin, type CallOptions, type Core, firstReadTimeout, hasCode, retryPause } from "./core.js";
+import { type Core, firstReadTimeout, hasCode, retryPause } from "./core.js";
 import { grant, renew, revoke } from "./lease.js";
 import { expectedRevision, headersOf } from "./portable/api.js";
-import { now } from "./portable/contender.js";
-import { LockError, Unavailable } from "./portable/errors.js";
+import { CleatError, Unavailable } from "./portable/errors.js";
+import { type CallOptions, now } from "./portable/options.js";
 import { type Fields, leaseHeader } from "./portable/values.js";
 
 const renewalsPerTTL = 5;
+const renewalTimeoutMin = 1000;
 
 /** Registration is a key on a lease of its own. */
 export class Registration {
@@ -19,8 +20,8 @@ export class Registration {
   readonly #closed = new AbortController();
   #lease = "";
   #confirmed = false; // at least once
-  #unconfirmed: LockError | undefined;
-  #error: LockError | null = null;
+  #unconfirmed: CleatError | undefined;
+  #error: CleatError | null = null;
   #revoked: Promise<void> | undefined;
 
   private constructor(core: Core, key: string, value: Uint8Array, ttl: number) {
@@ -35,7 +36,7 @@ export class Registration {
   static async open(core: Core, key: string, value: Uint8Array, ttl: number, options: CallOptions): Promise<Registration> {
     const r = new Registration(core, key, value, ttl);
     try {
-      await core.persist(r.#action, "read", options, (timeout) => r.#confirm(timeout));
+      await core.persist(r.#action, "control", options, (timeout) => r.#confirm(timeout));
     } catch (error) {
       void r.close();
       throw r.#unconfirmed ?? error;
@@ -46,13 +47,13 @@ export class Registration {
   }
 
   /** error is null if the last renewal has confirmed the key, and otherwise says why the key may be missing. */
-  get error(): LockError | null {
-    return this.#closed.signal.aborted ? this.#closed.signal.reason as LockError : this.#error;
+  get error(): CleatError | null {
+    return this.#closed.signal.aborted ? this.#closed.signal.reason as CleatError : this.#error;
   }
 
   /** close deletes the key, unless another writer has taken it over. */
   close(): Promise<void> {
-    this.#closed.abort(new LockError("refused", "the registration is closed"));
+    this.#closed.abort(new CleatError("refused", "the registration is closed"));
     this.#revoked ??= this.#lease ? revoke(this.#core, this.#lease, this.#ttl) : Promise.resolve();
     return this.#revoked;
   }
@@ -64,32 +65,32 @@ export class Registration {
   async #keep(): Promise<void> {
     const { signal } = this.#closed;
     const interval = this.#ttl / renewalsPerTTL;
-    const options = { signal, timeout: Math.min(Math.max(this.#ttl / 2, attemptMin), firstReadTimeout) };
+    const options = { signal, timeout: Math.min(Math.max(this.#ttl / 2, renewalTimeoutMin), firstReadTimeout) };
     for (let pause = interval; !this.#core.link.isClosed();) {
       await sleep(pause, undefined, { signal, ref: false });
       const sent = now();
-      this.#error = await this.#core.persist(this.#action, "read", options, (timeout) => this.#confirm(timeout))
-        .then(() => null, (error: unknown) => error as LockError);
+      this.#error = await this.#core.persist(this.#action, "control", options, (timeout) => this.#confirm(timeout))
+        .then(() => null, (error: unknown) => error as CleatError);
       pause = this.#error?.code === "timeout" ? retryPause : Math.max(interval - (now() - sent), 0);
     }
-    this.#error = new LockError("refused", "the connection is closed");
+    this.#error = new CleatError("refused", "the connection is closed");
   }
 
   /** confirm renews the lease, and writes the key if it is not attached. */
-  async #confirm(timeout: number): Promise<void> {
+  async #confirm(timeout: () => number): Promise<void> {
     const core = this.#core;
     try {
-      if (this.#lease && (await renew(core, this.#lease, timeout)).keys) return;
+      if (this.#lease && (await renew(core, this.#lease, timeout())).keys) return;
     } catch (error) {
       if (!hasCode(error, "lost", "missing")) throw error;
       this.#lease = "";
     }
-    const condition = this.#confirmed ? await this.#condition(timeout) : {};
-    this.#lease ||= await grant(core, this.#ttl, timeout);
+    const condition = this.#confirmed ? await this.#condition(timeout()) : {};
+    this.#lease ||= await grant(core, this.#ttl, timeout());
     this.#closed.signal.throwIfAborted();
     const headers = headersOf({ ...condition, [leaseHeader]: this.#lease });
     try {
-      await core.store(this.#action, this.#key, { subject: core.writePrefix + core.subject(this.#key), value: this.#value, headers }, timeout);
+      await core.store(this.#action, this.#key, { subject: core.writePrefix + core.subject(this.#key), value: this.#value, headers }, timeout());
     } catch (error) {
       if (!hasCode(error, "lost", "unknown")) throw error;
       if (error.unknown) this.#unconfirmed = error;
@@ -103,7 +104,7 @@ export class Registration {
       if (!hasCode(error, "refused")) throw error; // A service may have only the permission to write.
     });
     if (entry?.header?.(leaseHeader) || entry?.header?.("Cleat-Session")) {
-      throw new LockError("conflict", `cannot ${this.#action}: the key belongs to another lease or session`);
+      throw new CleatError("conflict", `cannot ${this.#action}: the key belongs to another lease or session`);
     }
     return entry ? { [expectedRevision]: `${entry.revision}` } : {};
   }

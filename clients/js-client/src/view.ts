@@ -2,9 +2,9 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Core, retryPause } from "./core.js";
 import { type Changes, Feed, Incomplete, type Position } from "./feed.js";
-import { now } from "./portable/contender.js";
-import { LockError, Unavailable } from "./portable/errors.js";
-import { checkOptions, type Entry } from "./portable/values.js";
+import { CleatError, messageOf, Unavailable } from "./portable/errors.js";
+import { checkOptions, now } from "./portable/options.js";
+import type { Entry } from "./portable/values.js";
 
 /** Snapshot has the entries of a view at one revision, in no particular order. It never changes. */
 export type Snapshot = ReadonlyMap<string, Entry>;
@@ -21,7 +21,7 @@ export class View {
   #revision = 0;
   #version = 0; // counts the loads and changes
   #feed: Feed | undefined;
-  #error: LockError | null;
+  #error: CleatError | null;
   #closed = false;
 
   private constructor(core: Core, filter: string) {
@@ -39,7 +39,7 @@ export class View {
         signal?.throwIfAborted();
         if (view.#error && view.#error.code !== "timeout") throw view.#error;
         if (view.#feed && view.#feed.received > received) [end, received] = [now() + timeout, view.#feed.received];
-        if (core.link.overdue(end)) throw new LockError("timeout", `cannot load a view within ${timeout} ms: ${view.#error?.message}`);
+        if (core.link.overdue(end)) throw new CleatError("timeout", `cannot load a view within ${timeout} ms: ${view.#error?.message}`);
         const timer = setTimeout(() => view.#wake(), retryPause);
         await view.#changed(signal);
         clearTimeout(timer);
@@ -57,7 +57,7 @@ export class View {
   }
 
   /** error says why the view is not current, or is null. A current view still trails the bucket by the time of a delivery. */
-  get error(): LockError | null {
+  get error(): CleatError | null {
     const obstacle = this.#error ? undefined : this.#feed?.obstacle();
     return obstacle ? this.#notCurrent(obstacle) : this.#error;
   }
@@ -120,7 +120,7 @@ export class View {
         if (this.#closed) return;
         const temporary = error instanceof Unavailable;
         const pause = temporary || position ? retryPause : refusalPause; // A load may succeed where a resume was refused.
-        this.#error = error instanceof LockError ? error : this.#notCurrent(error instanceof Error ? error.message : String(error));
+        this.#error = error instanceof CleatError ? error : this.#notCurrent(messageOf(error));
         position = temporary && !(error instanceof Incomplete) ? feed?.position ?? position : undefined;
         await sleep(pause);
       }
@@ -147,7 +147,7 @@ export class View {
   #stop(cause: string): void {
     if (this.#closed) return;
     this.#closed = true;
-    this.#error = new LockError("refused", `the view of ${this.#name} has ended: ${cause}`);
+    this.#error = new CleatError("refused", `the view of ${this.#name} has ended: ${cause}`);
     this.#feed?.stop();
     this.#wake();
   }
@@ -169,7 +169,7 @@ export class View {
     for (const waiter of this.#waiters) waiter();
   }
 
-  #notCurrent(cause: string): LockError {
-    return new LockError("timeout", `the view of ${this.#name} is not current: ${cause}`);
+  #notCurrent(cause: string): CleatError {
+    return new CleatError("timeout", `the view of ${this.#name} is not current: ${cause}`);
   }
 }

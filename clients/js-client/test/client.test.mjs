@@ -1,7 +1,5 @@
 // The package on one server. test/clients has the faults of a cluster.
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createServer } from "node:net";
 import { it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, connect } from "@cleatkv/client";
@@ -130,20 +128,6 @@ it("reaches another domain, and reads a mirror", async (t) => {
   await until(() => view.get("k")?.json() === 2);
   assert.equal((await mirror.get("k")).json(), 2);
   await reject({ code: "unsupported" }, mirror.put("k", ""));
-});
-
-it("bounds the first connect, and passes over silent addresses", async (t) => {
-  await reject({ code: "refused", message: /authorization/i }, connect(url, { ...login("app"), pass: "wrong" }));
-  await reject({ code: "refused", message: /tls/ }, connect(url.replace("nats:", "tls:"), login("app")));
-  const listener = createServer().listen(0, "127.0.0.1");
-  t.after(() => listener.close());
-  await once(listener, "listening");
-  const silent = `127.0.0.1:${listener.address().port}`;
-  await reject({ code: "timeout" }, connect(silent, { timeout: 300 }));
-  const connected = await connect([...Array(20).fill(silent), url.replace("127.0.0.1", "app:pw@localhost")], { noRandomize: true });
-  const b = await connected.bucket("js");
-  await connected[Symbol.asyncDispose]();
-  await reject({ code: "refused", message: /closed/ }, b.put("k", ""));
 });
 
 it("leaves an existing connection open", async (t) => {

@@ -1,29 +1,16 @@
 // Each test fails if the official client changes a private name that src/portable/private.ts uses.
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createConnection, createServer } from "node:net";
 import { it } from "node:test";
-import { dropStaleSockets, isConnected, optionsOf, socketOf, steerReconnects } from "../node_modules/@cleatkv/client/dist/portable/private.js";
-import { connect } from "@nats-io/transport-node";
-import { login, until } from "./support.mjs";
+import { connect, ProtocolHandler } from "@nats-io/transport-node";
+import { dropStaleSockets, isConnected, optionsOf, socketOf, withDialLoop } from "../node_modules/@cleatkv/client/dist/portable/private.js";
+import { login, proxy, until } from "./support.mjs";
 
-/** proxied returns a connection through a proxy, whose current connections hang stops. */
+/** proxied returns a connection through a proxy. */
 async function proxied(t, options) {
-  const { hostname, port } = new URL(process.env.NATS_URL);
-  const sockets = [];
-  const proxy = createServer((near) => {
-    const far = createConnection(Number(port), hostname);
-    sockets.push(near.on("error", () => {}), far.on("error", () => {}));
-    near.pipe(far).pipe(near);
-  }).listen(0, "127.0.0.1");
-  await once(proxy, "listening");
-  const nc = await connect({ servers: `127.0.0.1:${proxy.address().port}`, ...login("admin"), reconnectTimeWait: 10, ...options });
-  t.after(async () => {
-    await nc.close();
-    proxy.close();
-    for (const socket of sockets) socket.destroy();
-  });
-  return { nc, port: proxy.address().port, hang: () => sockets.forEach((socket) => socket.unpipe().pause()) };
+  const { url, port, hang } = await proxy(t);
+  const nc = await connect({ servers: url, ...login("admin"), reconnectTimeWait: 10, ...options });
+  t.after(() => nc.close());
+  return { nc, port, hang };
 }
 
 it("reads the options, the socket and the state", async (t) => {
@@ -32,18 +19,21 @@ it("reads the options, the socket and the state", async (t) => {
   assert.ok(socketOf(nc).bytesRead > 0);
 });
 
-it("steers a reconnect to an address that the client has not known", async (t) => {
-  const { nc, port } = await proxied(t);
+it("replaces the dial loop of one connection", async (t) => {
+  const { port } = await proxy(t);
   const url = `cleat.invalid:${port}`; // Only the chosen address is dialed, so the name need not exist.
-  let connected;
-  steerReconnects(nc, [url], (pool) => {
-    connected = isConnected(nc);
-    return Promise.resolve([pool.findIndex(({ listen }) => listen === url), "127.0.0.1"]);
-  });
+  let dials = 0;
+  const loop = (pool) => {
+    dials++;
+    return pool.dial(pool.servers().find(({ listen }) => listen === url), "127.0.0.1", 30_000);
+  };
+  const nc = await withDialLoop(ProtocolHandler, loop, () => connect({ servers: ["127.0.0.1:1", url], ...login("admin") }));
+  t.after(() => nc.close());
+  await proxied(t);
   await nc.reconnect();
-  await until(() => nc.getServer() === url && isConnected(nc));
-  assert.equal(connected, false);
+  await until(() => dials === 2 && isConnected(nc));
   await nc.flush();
+  assert.equal(nc.getServer(), url);
 });
 
 it("reconnects although a hung server has not taken all bytes", async (t) => {

@@ -1,5 +1,7 @@
 // What the tests share. scripts/clients.sh runs them against the installed packages and real servers.
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createConnection, createServer } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "@cleatkv/client";
 
@@ -23,6 +25,40 @@ export async function fresh(t) {
   };
   const header = async (key, name) => (await admin.nc.request(`$JS.API.DIRECT.GET.KV_${b.name}.$KV.${b.name}.${key}`, "", { timeout: 30_000 })).headers.get(name);
   return { admin, b, api, header, as: async (user) => (await client(t, user)).bucket(b.name) };
+}
+
+/** listen runs a TCP server until the test ends. */
+export async function listen(t, accept) {
+  const sockets = [];
+  const server = createServer((socket) => accept(socket.on("error", () => {}), sockets.push(socket))).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  t.after(() => {
+    server.close();
+    for (const socket of sockets) socket.destroy();
+  });
+  const { port } = server.address();
+  return { url: `127.0.0.1:${port}`, port, sockets };
+}
+
+/**
+ * proxy relays to the server, after `delay` for each connection. `hang` stalls its current connections, and `cut` closes them.
+ * While `down` is set, it accepts new ones but stays silent.
+ */
+export async function proxy(t, delay = 0) {
+  const { hostname, port } = new URL(process.env.NATS_URL);
+  const relayed = [];
+  const relay = await listen(t, async (near) => {
+    await sleep(delay);
+    if (relay.down || near.destroyed) return;
+    const far = createConnection(Number(port), hostname).on("error", () => {});
+    relayed.push(near.on("close", () => far.destroy()), far);
+    near.pipe(far).pipe(near);
+  });
+  return Object.assign(relay, {
+    down: false,
+    hang: () => relayed.forEach((socket) => socket.unpipe().pause()),
+    cut: () => relayed.splice(0).forEach((socket) => socket.destroy()),
+  });
 }
 
 export async function until(condition) {

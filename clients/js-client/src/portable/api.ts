@@ -1,7 +1,8 @@
 // The reads and atomic batches of one bucket; see "Transactions" in cleat's docs/protocol.md.
 import { headers, type Msg, type MsgHdrs, type NatsConnection } from "@nats-io/nats-core";
-import { LockError, type LockErrorCode, Unavailable, unlessAborted } from "./errors.js";
+import { CleatError, type ErrorCode, Unavailable, unlessAborted } from "./errors.js";
 import { leaveIfCutOff, requireMovable } from "./failover.js";
+import type { Deadline } from "./options.js";
 import { dropStaleSockets } from "./private.js";
 import type { Fields } from "./values.js";
 
@@ -54,6 +55,15 @@ export interface Message {
   headers?: MsgHdrs;
 }
 
+/** Load says what a request occupies: `reads` if its reply may have a value, and `writes` if it is sent only once. */
+export interface Load {
+  reads: boolean;
+  writes: boolean;
+}
+
+export const aRead: Load = { reads: true, writes: false };
+export const aWrite: Load = { reads: false, writes: true };
+
 /** Reading says how a bucket is read. */
 export interface Reading {
   direct: boolean;
@@ -86,7 +96,7 @@ const upgradeIncomplete = 10185;
 export const leaseEnded = 20001;
 const cannotKeepLock = 20082;
 
-const codes: Record<number, LockErrorCode> = {
+const codes: Record<number, ErrorCode> = {
   [wrongRevision]: "conflict",
   [ttlDisabled]: "unsupported",
   [upgradeIncomplete]: "unsupported",
@@ -95,8 +105,11 @@ const codes: Record<number, LockErrorCode> = {
 };
 
 export const expectedRevision = "Nats-Expected-Last-Subject-Sequence";
-const requestTimeout = 5000;
+export const requestTimeout = 5000;
 export const retryPause = 200;
+
+/** A batch is incomplete after a reconnect, but also if one of its messages is denied. */
+export const incompleteBatchesMax = 3;
 
 export const temporary = ({ error }: ApiReply): boolean => error?.err_code === noLeader || error?.code === 408 || error?.code === 429;
 
@@ -151,15 +164,17 @@ export class BucketApi {
   readonly switchServers: boolean;
   readonly writePrefix: string;
   keyPrefix: string;
+  /** timeout is the default of writes and transactions. */
+  timeout = Infinity;
   /** verb is for error messages. */
   protected verb = "update";
   /** missing is the code for a bucket that does not exist. */
-  protected missing: LockErrorCode = "refused";
+  protected missing: ErrorCode = "refused";
   #payloadMax: number;
 
   constructor(readonly nc: Connection, readonly name: string, { domain, switchServers = false }: BucketOptions) {
-    if (typeof name !== "string" || !/^[-\w]+$/.test(name)) throw new LockError("invalid", `invalid bucket ${JSON.stringify(name)}`);
-    if (domain && !/^[^\s.*>]+$/.test(domain)) throw new LockError("invalid", `invalid domain ${JSON.stringify(domain)}`);
+    if (typeof name !== "string" || !/^[-\w]+$/.test(name)) throw new CleatError("invalid", `invalid bucket ${JSON.stringify(name)}`);
+    if (domain && !/^[^\s.*>]+$/.test(domain)) throw new CleatError("invalid", `invalid domain ${JSON.stringify(domain)}`);
     if (switchServers) requireMovable(nc);
     void dropStaleSockets(nc);
     this.switchServers = switchServers;
@@ -172,23 +187,28 @@ export class BucketApi {
   /** subject returns the subject of a key. It refuses names that would change the meaning of a subject. */
   subject(key: string): string {
     if (typeof key !== "string" || !/^[-/=\w]+(\.[-/=\w]+)*$/.test(key)) {
-      throw new LockError("invalid", `invalid key ${JSON.stringify(key)}: use letters, digits and -/=_, with dots between tokens`);
+      throw new CleatError("invalid", `invalid key ${JSON.stringify(key)}: use letters, digits and -/=_, with dots between tokens`);
     }
     return this.keyPrefix + key;
   }
 
   /** failure returns the error for a reply that has one. */
-  failure(action: string, { error }: ApiReply): LockError {
+  failure(action: string, { error }: ApiReply): CleatError {
     const code = error?.err_code ?? 0;
-    if (code === noBucket) return new LockError(this.missing, `cannot ${action}: the bucket does not exist`);
+    if (code === noBucket) return new CleatError(this.missing, `cannot ${action}: the bucket does not exist`);
     const hint = code === ttlDisabled ? `; to enable it, run: cleat kv edit ${this.name} --marker-ttl 1s` : "";
-    return new LockError(codes[code] ?? "refused", `cannot ${action}: ${error?.description}${hint}`, { cause: error });
+    return new CleatError(codes[code] ?? "refused", `cannot ${action}: ${error?.description}${hint}`, { cause: error });
   }
 
   /** refusal returns why a failed request will never succeed, or undefined. */
   refusal(error: unknown): string | undefined {
     if (this.nc.isClosed() || this.nc.isDraining()) return "the connection is closed";
     return /permissions violation|max_payload/i.test(String(error)) ? String(error) : undefined;
+  }
+
+  /** admit calls `send` when the connection has room for its request. It throws Unavailable if that takes too long. */
+  admit<T>(_load: Load, _deadline: Deadline, send: () => Promise<T>): Promise<T> {
+    return send();
   }
 
   /** request sends a request that is safe to repeat. */
@@ -200,17 +220,17 @@ export class BucketApi {
   }
 
   /** config returns the bucket's configuration. Other servers than cleat may store the messages of a batch one by one. */
-  async config(timeout = requestTimeout): Promise<Config> {
+  async config(timeout: number): Promise<Config> {
     const info = await this.ask<Info>(`STREAM.INFO.KV_${this.name}`, undefined, timeout);
     if (info.error) throw this.failure(`${this.verb} ${this.name}`, info);
-    if (!info.cleat_history) throw new LockError("unsupported", `cannot ${this.verb} ${this.name}: the server must be cleat 0.11 or later`);
+    if (!info.cleat_history) throw new CleatError("unsupported", `cannot ${this.verb} ${this.name}: the server must be cleat 0.11 or later`);
     return info.config;
   }
 
   /** open makes sure that the bucket has transactions. */
-  async open(): Promise<Reading> {
-    const config = await this.config();
-    if (config.mirror) throw new LockError("unsupported", `cannot update ${this.name}: it is a mirror; update its origin`);
+  async open(timeout: number): Promise<Reading> {
+    const config = await this.config(timeout);
+    if (config.mirror) throw new CleatError("unsupported", `cannot update ${this.name}: it is a mirror; update its origin`);
     return { direct: config.allow_direct === true, stale: config.metadata?.["cleat.reads"] === "stale" };
   }
 
@@ -219,7 +239,7 @@ export class BucketApi {
     return settled((await this.repeatable(this.api + subject, request ? JSON.stringify(request) : "", timeout)).json<R>());
   }
 
-  async get(key: string, direct: boolean, timeout = requestTimeout): Promise<Stored> {
+  async get(key: string, direct: boolean, timeout: number): Promise<Stored> {
     const found = direct
       ? directReply(await this.repeatable(`${this.api}DIRECT.GET.KV_${this.name}.${this.subject(key)}`, "", timeout))
       : await this.#getStored(key, timeout);
@@ -242,9 +262,9 @@ export class BucketApi {
   }
 
   /** revision learns a key's revision without read access, from a write that must fail. It is undefined if that fails otherwise. */
-  async revision(key: string): Promise<number | undefined> {
+  async revision(key: string, timeout: number): Promise<number | undefined> {
     const impossible = headersOf({ [expectedRevision]: `${Number.MAX_SAFE_INTEGER}` });
-    return actualRevision(settled((await this.repeatable(this.writePrefix + this.subject(key), "", requestTimeout, impossible)).json<Ack>()));
+    return actualRevision(settled((await this.repeatable(this.writePrefix + this.subject(key), "", timeout, impossible)).json<Ack>()));
   }
 
   /** commit sends an atomic batch once, like write. */
@@ -272,7 +292,7 @@ export class BucketApi {
     const send = async (): Promise<R | Ack> => {
       try {
         for (const member of messages.slice(0, -1)) this.nc.publish(member.subject, member.value, { headers: member.headers });
-        return decode(await this.nc.request(last.subject, last.value, { headers: last.headers, timeout }));
+        return decode(await this.requestOnce(last, timeout));
       } catch (error) {
         const reply = undelivered(error);
         if (!reply) throw error;
@@ -282,9 +302,13 @@ export class BucketApi {
     try {
       return await unlessAborted(send(), signal);
     } catch (cause) {
-      const lost = cause instanceof LockError && cause.lost;
-      throw new LockError("unknown", `the write of ${key} was not confirmed: ${String(cause)}`, { cause, lost });
+      const lost = cause instanceof CleatError && cause.lost;
+      throw new CleatError("unknown", `the write of ${key} was not confirmed: ${String(cause)}`, { cause, lost });
     }
+  }
+
+  protected requestOnce({ subject, value, headers: fields }: Message, timeout: number): Promise<Msg> {
+    return this.nc.request(subject, value, { headers: fields, timeout });
   }
 
   #headers({ operation, key, revision, fields = {} }: Step, batch: string, sequence: number): MsgHdrs {
@@ -307,7 +331,7 @@ export class BucketApi {
       return await this.request(subject, body, timeout, fields);
     } catch (error) {
       const refusal = this.refusal(error);
-      if (refusal) throw new LockError("refused", `cannot ${this.verb} ${this.name}: ${refusal}`, { cause: error });
+      if (refusal) throw new CleatError("refused", `cannot ${this.verb} ${this.name}: ${refusal}`, { cause: error });
       throw new Unavailable(`the server has not answered (${String(error)})`);
     }
   }

@@ -1,6 +1,7 @@
 // The lock requests of one contender; see "Lock requests" in cleat's docs/protocol.md.
 import { type ApiReply, type BucketApi, retryPause, temporary } from "./api.js";
-import { LockError, type LockErrorCode } from "./errors.js";
+import { CleatError, type ErrorCode } from "./errors.js";
+import { now, pause } from "./options.js";
 
 /** Reply has the fields of all replies that a contender reads. */
 interface Reply extends ApiReply {
@@ -27,9 +28,6 @@ const firstTimeout = 2000;
 /** A move can lead to the same server again, so a refused renewal does not wait for the next one. */
 const renewalAttempts = 3;
 
-export const now = (): number => performance.now();
-const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, retryPause));
-
 /** Contender is one acquisition. Its id is never used again, so a delayed request cannot affect another. */
 export class Contender {
   readonly name: string;
@@ -47,8 +45,9 @@ export class Contender {
   }
 
   /** acquire repeats its request, which keeps the place in the queue. It returns null if `once` finds the lock taken. */
-  async acquire(value: string, once: boolean, signal: AbortSignal): Promise<Grant | null> {
-    const request = { id: this.#id, ttl: this.ttl * nanosPerMs, value, try: once, wait: 0, epoch: "", holder_ttl: 0 };
+  async acquire(value: Uint8Array, once: boolean, signal: AbortSignal): Promise<Grant | null> {
+    const data = btoa(Array.from(value, (byte) => String.fromCharCode(byte)).join(""));
+    const request = { id: this.#id, ttl: this.ttl * nanosPerMs, data, try: once, wait: 0, epoch: "", holder_ttl: 0 };
     let timeout = firstTimeout;
     let staleGrants = 0;
     for (;;) {
@@ -59,7 +58,7 @@ export class Contender {
       if (!reply) {
         timeout = Math.min(2 * timeout, Math.max(this.ttl / 2, firstTimeout), 30_000);
         await this.#checkServer();
-        await pause();
+        await pause(retryPause);
         continue;
       }
       this.#unanswered--;
@@ -79,7 +78,7 @@ export class Contender {
         request.holder_ttl = Math.max(request.holder_ttl, reply.holder_ttl ?? 0);
       } else {
         this.obstacle = reply.error?.description ?? "the place in the queue was lost";
-        await pause();
+        await pause(retryPause);
       }
     }
   }
@@ -103,7 +102,7 @@ export class Contender {
       const request = final ? { id: this.#id, final } : { id: this.#id };
       const reply = await this.#ask(`CLEAT.LOCK.RELEASE.${this.bucket.name}.${this.key}`, request, timeout);
       if (reply && !temporary(reply)) return !reply.error;
-      await pause();
+      await pause(retryPause);
     }
     return false;
   }
@@ -141,7 +140,7 @@ export class Contender {
     if (reply.error && !temporary(reply)) throw this.bucket.failure(`lock ${this.name}`, reply);
   }
 
-  #failure(code: LockErrorCode, cause: string): LockError {
-    return new LockError(code, `cannot lock ${this.name}: ${cause}`);
+  #failure(code: ErrorCode, cause: string): CleatError {
+    return new CleatError(code, `cannot lock ${this.name}: ${cause}`);
   }
 }

@@ -1,7 +1,7 @@
 // Moves a connection away from a server that cannot serve it.
 import type { Msg } from "@nats-io/nats-core";
 import type { Connection } from "./api.js";
-import { LockError } from "./errors.js";
+import { CleatError } from "./errors.js";
 import { optionsOf } from "./private.js";
 
 /** A connection moves at most this often, because a cluster without a quorum gives it a reason to move all the time. */
@@ -12,7 +12,7 @@ const moves = new WeakMap<Connection, Promise<unknown>>();
 /** requireMovable refuses a connection that a move would close for good. */
 export function requireMovable(nc: object): void {
   if (optionsOf(nc).reconnect === false) {
-    throw new LockError("invalid", "switchServers needs a connection that reconnects; remove its option reconnect: false");
+    throw new CleatError("invalid", "switchServers needs a connection that reconnects; remove its option reconnect: false");
   }
 }
 

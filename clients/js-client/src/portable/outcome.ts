@@ -1,5 +1,5 @@
 // What the error of a block says about the block's writes.
-import { LockError } from "./errors.js";
+import { CleatError } from "./errors.js";
 
 /** Outcome remembers the unconfirmed writes of one hold, so that neither a loss nor a later failure hides them. */
 export class Outcome {
@@ -26,17 +26,17 @@ export class Outcome {
    * failure returns the error of a block whose work has thrown `error`, or has lost its lock. An error has only one code.
    * It is "unknown" unless the work has caught the errors of all its unconfirmed writes.
    */
-  failure(error: unknown, loss: LockError | undefined): unknown {
+  failure(error: unknown, loss: CleatError | undefined): unknown {
     const chain = causes(error);
     if (loss && !chain.includes(loss)) loss.cause = error;
     const failure = loss ?? error;
-    if (!(failure instanceof LockError) || failure.unknown) return failure;
+    if (!(failure instanceof CleatError) || failure.unknown) return failure;
     const message = `${failure.message}; a write of the block was not confirmed, and may be stored`;
     const both = { lost: failure.lost, unknown: true };
-    if (this.#inFlight > 0 || chain.some((cause) => cause instanceof LockError && cause.unknown)) {
-      return new LockError("unknown", message, { ...both, cause: failure });
+    if (this.#inFlight > 0 || chain.some((cause) => cause instanceof CleatError && cause.unknown)) {
+      return new CleatError("unknown", message, { ...both, cause: failure });
     }
-    return this.#unconfirmed ? new LockError(failure.code, message, { ...both, cause: failure.cause ?? this.#unconfirmed }) : failure;
+    return this.#unconfirmed ? new CleatError(failure.code, message, { ...both, cause: failure.cause ?? this.#unconfirmed }) : failure;
   }
 }
 

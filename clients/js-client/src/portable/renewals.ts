@@ -1,9 +1,6 @@
 // The validity of a lock or a lease.
-import { now } from "./contender.js";
-import { LockError } from "./errors.js";
-
-/** A longer timer would fire at once. */
-export const timerMax = 2 ** 31 - 1;
+import { CleatError } from "./errors.js";
+import { now } from "./options.js";
 
 /** A holder gives up after this part of the TTL, which leaves the rest for its work to stop. */
 const validPart = 0.75;
@@ -30,7 +27,7 @@ export class Renewals {
   end(cause: string): void {
     clearInterval(this.#interval);
     clearTimeout(this.#expiry);
-    this.#ended.abort(new LockError("lost", `${this.name} is no longer held: ${cause}`));
+    this.#ended.abort(new CleatError("lost", `${this.name} is no longer held: ${cause}`));
   }
 
   async #renew(renew: () => Promise<boolean>): Promise<void> {

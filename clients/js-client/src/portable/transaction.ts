@@ -1,13 +1,16 @@
 // Optimistic transactions: read, compute, and commit only if nothing that was read has changed.
 import {
-  type Ack, actualRevision, type BucketApi, incompleteBatch, leaseEnded, type Reading, retryPause, settled, type Step, type Stored, wrongRevision,
+  type Ack, actualRevision, aRead, aWrite, type BucketApi, incompleteBatch, incompleteBatchesMax, leaseEnded, type Load, type Reading, requestTimeout,
+  retryPause, settled, type Step, type Stored, wrongRevision,
 } from "./api.js";
-import { LockError, Unavailable, unlessAborted } from "./errors.js";
-import { checkOptions, encode, type Entry, type Fields, int64, leaseHeader, lifetime, type PutOptions, StoredEntry, ttlHeader } from "./values.js";
+import { CleatError, Unavailable, unlessAborted } from "./errors.js";
+import { checkOptions, Deadline, now } from "./options.js";
+import { hasQueue, Turn } from "./turns.js";
+import { encode, type Entry, type Fields, int64, leaseHeader, lifetime, type PutOptions, StoredEntry, ttlHeader } from "./values.js";
 
 /** UpdateOptions limits a transaction. */
 export interface UpdateOptions {
-  /** No attempt starts after this many milliseconds. By default, there is no limit. */
+  /** Limits the requests and retries, in milliseconds, but does not interrupt the function. Without a client, there is no limit by default. */
   timeout?: number;
   /** Cancels the transaction. If its commit has been sent, the error has the code "unknown". */
   signal?: AbortSignal;
@@ -44,9 +47,7 @@ export interface Fence {
 export const guardedAttempts = 4;
 
 const commitTimeout = 10_000;
-
-/** A batch is incomplete after a reconnect, but also if one of its messages is denied. */
-const incompleteBatchesMax = 3;
+const keptChanging = "its keys kept changing";
 
 // The longest pause after a conflict doubles, and then starts over. If it stayed at its maximum, the caller that has waited
 // longest would get the fewest attempts.
@@ -55,6 +56,9 @@ const backoffSteps = 8;
 
 /** Conflict means that a key has changed since it was read. */
 class Conflict extends Error {}
+
+/** Queued means that other transactions of this process are waiting to write a key, so a commit would conflict with them. */
+class Queued extends Conflict {}
 
 /** Run records the reads and writes of one call of the work. */
 class Run implements Transaction {
@@ -67,10 +71,18 @@ class Run implements Transaction {
   /** adding counts the calls of add that have yet to write. A commit without them would be partial. */
   adding = 0;
 
-  constructor(readonly bucket: BucketApi, readonly reading: Reading, readonly fence: Fence | undefined, readonly signal: AbortSignal) {}
+  /** deadline excludes the time of the function, because a slow one could otherwise never commit. */
+  readonly #deadline: Deadline;
+  #requests = 0;
+  #idleSince = now();
 
-  async get(key: string): Promise<Entry | null> {
+  constructor(readonly bucket: BucketApi, readonly reading: Reading, readonly fence: Fence | undefined, readonly signal: AbortSignal, timeout: number) {
+    this.#deadline = new Deadline({ timeout });
+  }
+
+  async get(key: string, options = {}): Promise<Entry | null> {
     try {
+      checkOptions(options);
       this.#admit(key);
       if (!this.writes.has(key) && !this.reads.has(key)) await this.#read(key);
       const { value, revision } = this.#current(key);
@@ -95,11 +107,11 @@ class Run implements Transaction {
     this.#write(key, () => {
       const { value, header } = this.#current(key); // A concurrent add may have written it since the get.
       const text = value ? new TextDecoder().decode(value) : "0";
-      if (!/^\s*[-+]?\d{1,64}\s*$/.test(text)) throw new LockError("refused", `cannot add to ${key}: the value is not a 64-bit integer`);
+      if (!/^\s*[-+]?\d{1,64}\s*$/.test(text)) throw new CleatError("refused", `cannot add to ${key}: the value is not a 64-bit integer`);
       total = BigInt(text) + int64(amount);
-      if ([BigInt(text), total].some((n) => BigInt.asIntN(64, n) !== n)) throw new LockError("refused", `cannot add to ${key}: the counter would overflow`);
+      if ([BigInt(text), total].some((n) => BigInt.asIntN(64, n) !== n)) throw new CleatError("refused", `cannot add to ${key}: the counter would overflow`);
       if (typeof amount === "number" && !Number.isSafeInteger(Number(total))) {
-        throw new LockError("invalid", `cannot add to ${key}: the result exceeds 2^53, so the amount must be a bigint`);
+        throw new CleatError("invalid", `cannot add to ${key}: the result exceeds 2^53, so the amount must be a bigint`);
       }
       const kept: Fields = Object.fromEntries([ttlHeader, leaseHeader].flatMap((name) => header?.(name) ? [[name, header(name)]] : []));
       return { operation: "put", key, value: encode(`${total}`), fields: { ...kept, ...lifetime(checkOptions(options, "ttl")) } };
@@ -107,17 +119,44 @@ class Run implements Transaction {
     return typeof amount === "bigint" ? total : Number(total);
   }
 
-  delete(key: string): void {
-    this.#write(key, () => ({ operation: "delete", key }));
+  delete(key: string, options = {}): void {
+    this.#write(key, () => ({ ...checkOptions(options), operation: "delete", key }));
+  }
+
+  /** contended returns the keys for which the run must take turns: those that it changes, or else all that it has read. */
+  contended(): string[] {
+    const subjects = (keys: string[]) => keys.map((key) => this.bucket.subject(key));
+    const read = [...this.reads.keys()];
+    const changes = read.some((key) => this.writes.has(key));
+    return subjects(changes ? read.filter((key) => this.writes.has(key) || hasQueue(this.bucket.subject(key))) : read);
+  }
+
+  /** overtakes reports whether the run changes a key for which others have queued. */
+  overtakes(): boolean {
+    return [...this.writes.keys()].some((key) => this.reads.has(key) && hasQueue(this.bucket.subject(key)));
+  }
+
+  async request<T>(load: Load, send: (deadline: Deadline) => Promise<T>): Promise<T> {
+    if (this.#requests === 0) this.#deadline.end += now() - this.#idleSince;
+    this.#requests++;
+    const deadline = new Deadline({ timeout: this.#deadline.left, signal: this.signal });
+    try {
+      this.signal.throwIfAborted();
+      const reply = this.bucket.admit(load, deadline, () => send(deadline));
+      return await (load.writes ? reply : unlessAborted(reply, this.signal)); // A commit obeys the signal itself.
+    } finally {
+      this.#requests--;
+      this.#idleSince = now();
+    }
   }
 
   latest(key: string): Promise<Stored> {
-    return this.bucket.get(key, this.reading.direct);
+    return this.request(aRead, (deadline) => this.bucket.get(key, this.reading.direct, deadline.forRead(requestTimeout)));
   }
 
   async fetch(keys: Iterable<string>): Promise<Map<string, Stored>> {
     const entries = Array.from(keys, async (key) => [key, await this.latest(key)] as const);
-    return new Map(await unlessAborted(Promise.all(entries), this.signal));
+    return new Map(await Promise.all(entries));
   }
 
   /** validate reads the keys again. If none has changed, all had their values together at the time of the last read. */
@@ -135,10 +174,14 @@ class Run implements Transaction {
     const checks = [...this.reads].filter(([key]) => !this.writes.has(key))
       .map(([key, { revision }]): Step => ({ operation: "check", key, revision }));
     const writes = Array.from(this.writes.values(), async (write): Promise<Step> => {
-      const revision = this.reads.get(write.key)?.revision ?? (guarded ? await this.bucket.revision(write.key) : undefined);
+      const revision = this.reads.get(write.key)?.revision ?? (guarded ? await this.#revision(write.key) : undefined);
       return { ...write, revision };
     });
-    return [...checks, ...await unlessAborted(Promise.all(writes), this.signal)];
+    return [...checks, ...await Promise.all(writes)];
+  }
+
+  #revision(key: string): Promise<number | undefined> {
+    return this.request(aRead, (deadline) => this.bucket.revision(key, deadline.forRead(requestTimeout)));
   }
 
   /** current returns the state of a key that has been read or written. */
@@ -149,14 +192,13 @@ class Run implements Transaction {
 
   async #read(key: string): Promise<void> {
     const found = this.prefetched.get(key) ?? await this.latest(key);
-    this.signal.throwIfAborted(); // Node.js would warn about a listener for each of many concurrent gets.
     if (!this.reads.has(key)) this.reads.set(key, found); // Concurrent gets of a key must agree.
   }
 
   #write(key: string, step: () => Step): void {
     try {
       this.#admit(key);
-      if (key === this.fence?.key) throw new LockError("invalid", `cannot write ${key}: it is the lock's own key; keep data in another`);
+      if (key === this.fence?.key) throw new CleatError("invalid", `cannot write ${key}: it is the lock's own key; keep data in another`);
       this.writes.set(key, step());
     } catch (error) {
       this.failure ??= error;
@@ -165,7 +207,7 @@ class Run implements Transaction {
   }
 
   #admit(key: string): void {
-    if (this.ended) throw new LockError("invalid", "a transaction was used after its function had returned");
+    if (this.ended) throw new CleatError("invalid", "a transaction was used after its function had returned");
     this.bucket.subject(key);
   }
 }
@@ -174,43 +216,63 @@ class Run implements Transaction {
 export class Update {
   #conflicts = 0;
   #incomplete = 0;
+  #turn: Turn | undefined;
 
   constructor(readonly bucket: BucketApi, readonly fence?: Fence) {}
 
-  async run<T>(work: Work<T>, { timeout = Infinity, signal = new AbortController().signal }: UpdateOptions): Promise<T> {
-    if (!(timeout > 0)) throw new LockError("invalid", `invalid timeout ${timeout}: use milliseconds above 0`);
-    const end = performance.now() + timeout;
+  async run<T>(work: Work<T>, options: UpdateOptions): Promise<T> {
+    if (typeof work !== "function") throw new CleatError("invalid", "a transaction needs a function");
+    try {
+      return await this.#retry(work, new Deadline(options, this.bucket.timeout), options.signal ?? new AbortController().signal);
+    } finally {
+      this.#turn?.end();
+    }
+  }
+
+  async #retry<T>(work: Work<T>, deadline: Deadline, signal: AbortSignal): Promise<T> {
+    const { bucket, fence } = this;
+    const action = `update ${bucket.name}`;
     let reading: Reading | undefined;
-    let contended: string[] = [];
+    let lastReads: string[] = [];
     for (let attempt = 0; ; attempt++) {
-      this.fence?.requireHeld();
+      fence?.requireHeld();
       signal.throwIfAborted();
+      const lastMoment = deadline.left < retryPause; // The server is not to blame if such an attempt times out.
       let run: Run | undefined;
-      let pause = retryPause;
       try {
-        reading ??= await unlessAborted(this.bucket.open(), signal);
-        run = new Run(this.bucket, reading, this.fence, signal);
+        reading ??= await unlessAborted(bucket.open(deadline.forRead(requestTimeout)), signal);
+        run = new Run(bucket, reading, fence, signal, deadline.left);
         // A transaction starves if its reads take longer than the gaps between a competitor's commits, so a retry makes
         // them in one round trip. Only every other one does, as a slow function may read such a key last.
-        if (attempt % 2 === 1) run.prefetched = await run.fetch(contended);
+        if (attempt % 2 === 1) run.prefetched = await run.fetch(lastReads);
         return await this.#attempt(run, work);
       } catch (error) {
-        if (error instanceof Conflict) {
-          contended = [...run?.reads.keys() ?? []];
-          pause = Math.random() * backoffMin * 2 ** (this.#conflicts % backoffSteps);
-          this.#conflicts++;
+        if (error instanceof Conflict && run) {
+          lastReads = [...run.reads.keys()];
+          await this.#afterConflict(error, run, deadline, action);
         } else if (error instanceof Unavailable) {
           reading = undefined; // The bucket may have been edited or deleted.
+          this.#turn?.end();
+          this.#turn = undefined;
+          await deadline.backOff(retryPause, action, lastMoment && lastReads.length > 0 ? keptChanging : error.message);
         } else {
           throw error;
         }
-        // The timeout interrupts nothing, so it never makes an outcome unknown.
-        if (performance.now() + pause >= end) {
-          throw new LockError("timeout", `cannot update ${this.bucket.name} within ${timeout} ms: ${error.message || "its keys kept changing"}`);
-        }
       }
-      await new Promise((resolve) => setTimeout(resolve, pause));
     }
+  }
+
+  /** afterConflict waits for a turn. A conflict within a turn is with another process, and only a random pause resolves that. */
+  async #afterConflict(conflict: Conflict, run: Run, deadline: Deadline, action: string): Promise<void> {
+    const backoff = Math.random() * backoffMin * 2 ** (this.#conflicts % backoffSteps);
+    await deadline.backOff(this.#turn ? backoff : 0, action, keptChanging);
+    if (!(conflict instanceof Queued)) this.#conflicts++;
+    const keys = run.contended();
+    const held = new Set(this.#turn?.keys);
+    if (this.#turn?.ended === false && keys.every((key) => held.has(key))) return;
+    this.#turn?.end();
+    this.#turn = new Turn(keys);
+    if (!await deadline.wait(this.#turn.begun)) throw deadline.expired(action, keptChanging);
   }
 
   async #attempt<T>(run: Run, work: Work<T>): Promise<T> {
@@ -221,7 +283,7 @@ export class Update {
       await run.validate(); // The error may come from values that never existed together.
       throw outcome.reason;
     }
-    if (run.adding > 0) throw new LockError("invalid", "a transaction's function returned without awaiting tx.add");
+    if (run.adding > 0) throw new CleatError("invalid", "a transaction's function returned without awaiting tx.add");
     // With stale reads, only a commit can tell whether the reads were current.
     if (run.writes.size > 0 || (run.reading.stale && (run.reads.size > 0 || this.fence))) await this.#commit(run);
     else await run.validate();
@@ -229,23 +291,23 @@ export class Update {
   }
 
   async #commit(run: Run): Promise<void> {
+    if (!this.#turn && run.overtakes()) throw new Queued();
     const steps = await run.steps(this.fence !== undefined && this.#conflicts < guardedAttempts);
-    run.signal.throwIfAborted();
-    const reply = await (this.fence ?? this.bucket).commit(steps, commitTimeout, run.signal);
+    const reply = await run.request(aWrite, (deadline) => (this.fence ?? this.bucket).commit(steps, deadline.forWrite(commitTimeout), run.signal));
     const { error } = reply;
     if (!error) return;
     if (error.err_code === wrongRevision) {
-      if (this.fence) this.fence.requireHeld((await unlessAborted(run.latest(this.fence.key), run.signal)).revision);
+      if (this.fence) this.fence.requireHeld((await run.latest(this.fence.key)).revision);
       // The server protects a lock by refusing even its current revision.
       const locked = steps.find(({ fields, revision }) => fields?.[leaseHeader] && revision && revision === actualRevision(reply));
-      throw locked ? new LockError("refused", `cannot write ${locked.key}: the key is a lock`) : new Conflict();
+      throw locked ? new CleatError("refused", `cannot write ${locked.key}: the key is a lock`) : new Conflict();
     }
     if (error.err_code === leaseEnded) await run.validate(true); // If add has kept that lease, its key has changed as well.
     if (error.err_code === incompleteBatch) {
       this.#incomplete++;
       const cause = "a part of the transaction was lost, or the user may not access one of its keys";
       if (this.#incomplete < incompleteBatchesMax) throw new Unavailable(cause);
-      throw new LockError("refused", `cannot update ${this.bucket.name}: ${cause}`);
+      throw new CleatError("refused", `cannot update ${this.bucket.name}: ${cause}`);
     }
     throw this.bucket.failure(`update ${this.bucket.name}`, settled(reply));
   }

@@ -1,5 +1,5 @@
 // Entries, and the checks of the values and options of writes.
-import { LockError } from "./errors.js";
+import { CleatError } from "./errors.js";
 
 /** Entry is a key's value at a revision. */
 export interface Entry {
@@ -44,24 +44,13 @@ export class StoredEntry implements Entry {
 /** encode copies a value, because it may be sent after the caller has reused its buffer. */
 export function encode(value: string | Uint8Array): Uint8Array {
   if (typeof value === "string") return encoder.encode(value);
-  if (!ArrayBuffer.isView(value)) throw new LockError("invalid", `a value must be a string or a Uint8Array, not ${typeof value}`);
+  if (!ArrayBuffer.isView(value)) throw new CleatError("invalid", `a value must be a string or a Uint8Array, not ${typeof value}`);
   return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice();
-}
-
-/** checkOptions refuses all options but the known ones, because a misspelled TTL would make a key permanent. */
-export function checkOptions<O extends object>(options: O, ...known: (keyof O & string)[]): O {
-  if (Object.prototype.toString.call(options) !== "[object Object]") {
-    throw new LockError("invalid", `the options must be an object with any of: ${known.join(", ")}`);
-  }
-  for (const name in options) {
-    if (!known.includes(name)) throw new LockError("invalid", `unknown option ${JSON.stringify(name)}: use ${known.join(", ")}`);
-  }
-  return options;
 }
 
 export function checkTTL(ttl: number, max = ttlMax): number {
   if (!(Number.isInteger(ttl) && ttl >= 1000 && ttl <= max && ttl % 1000 === 0)) {
-    throw new LockError("invalid", `invalid ttl ${ttl}: use milliseconds, in whole seconds from 1 second to ${Math.floor(max / 86_400_000)} days`);
+    throw new CleatError("invalid", `invalid ttl ${ttl}: use milliseconds, in whole seconds from 1 second to ${Math.floor(max / 86_400_000)} days`);
   }
   return ttl;
 }
@@ -72,15 +61,25 @@ export function lifetime({ ttl, lease }: PutOptions): Fields {
   if (ttl !== undefined) fields[ttlHeader] = `${checkTTL(ttl) / 1000}s`;
   if (lease !== undefined) {
     const id = typeof lease === "string" ? lease : lease?.id;
-    if (typeof id !== "string" || !/^[!-~]{1,64}$/.test(id)) throw new LockError("invalid", "invalid lease: pass a Lease or its id");
+    if (typeof id !== "string" || !/^[!-~]{1,64}$/.test(id)) throw new CleatError("invalid", "invalid lease: pass a Lease or its id");
     fields[leaseHeader] = id;
   }
   return fields;
 }
 
+/** expected returns the revision that a write requires. One from a missing entry, as in `entry?.revision`, must not make it unconditional. */
+export function expected(options: { revision?: number }): number | undefined {
+  if (!("revision" in options)) return undefined;
+  const { revision } = options;
+  if (revision === undefined || !Number.isSafeInteger(revision) || revision < 0) {
+    throw new CleatError("invalid", `invalid revision ${revision}: for a key without a value, call create`);
+  }
+  return revision;
+}
+
 export function int64(amount: number | bigint): bigint {
   if (typeof amount === "bigint" ? BigInt.asIntN(64, amount) !== amount : !Number.isSafeInteger(amount)) {
-    throw new LockError("invalid", `invalid amount ${amount}: use a safe integer, or a bigint of 64 bits`);
+    throw new CleatError("invalid", `invalid amount ${amount}: use a safe integer, or a bigint of 64 bits`);
   }
   return BigInt(amount);
 }

@@ -114,8 +114,9 @@ describe("outcomes", { concurrency: true, timeout: 60_000 }, () => {
       if (refusals-- <= 0) return false;
       throw Object.assign(new Error(original.message), { name: original.name, isNoResponders: () => original.isNoResponders() });
     });
-    await withLock(connection, "js", "lock.copy", (held) => assert.rejects(held.put("copied", "v"), { code: "refused" }), long);
-    assert.equal(await update(connection, "js", (tx) => increment(tx, "copied")), 1);
+    await withLock(connection, "js", "lock.copy", (held) => held.put("copied", "1"), long);
+    refusals = 2;
+    assert.equal(await update(connection, "js", (tx) => increment(tx, "copied")), 2);
   });
 
   it("follow a timeout signal that only the package refers to", async () => {

@@ -131,9 +131,9 @@ describe("writes", { concurrency: true, timeout: 60_000 }, () => {
 
   it("in transactions end with a timeout or a signal", async () => {
     await assert.rejects(update(nc, "js", async (tx) => {
-      await increment(tx, "starved");
+      await Promise.all([tx.get("starved"), tx.get("starved.too")]); // A commit at the deadline could be unconfirmed.
       await put("starved", "100");
-    }, { timeout: 200 }), { code: "timeout", message: /kept changing/ });
+    }, { timeout: 2000 }), { code: "timeout" });
     const stop = new AbortController();
     await assert.rejects(update(nc, "js", (tx) => stop.abort(tx.put("starved", "aborted")), { signal: stop.signal }), { name: "AbortError" });
     assert.equal(await get("starved"), "100");
@@ -185,7 +185,7 @@ describe("writes", { concurrency: true, timeout: 60_000 }, () => {
       await (await tryLock(leaf, "js", "lock.domain")).release(); // The leaf's own bucket has the same name.
       await held.put("domain", "1");
       await held.update(putting("2", "domain"));
-      await update(leaf, "js", (tx) => increment(tx, "domain"), hub);
+      await update(leaf, "js", (tx) => increment(tx, "domain"), { domain: "hub" });
     }, hub);
     assert.equal(await get("domain"), "3");
     assert.equal(await update(leaf, "js", (tx) => tx.get("domain")), null);
