@@ -142,7 +142,7 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 	if err != nil {
 		return nil, err
 	}
-	plan, err := c.planWhole(ctx, b, filter, &Saved{then, shapes, c.At.txn}, now)
+	plan, err := c.planWhole(ctx, b, filter, &Saved{Entries: then, Shapes: shapes, Transaction: c.At.txn}, now)
 	if split, ok := errors.AsType[*SplitError](err); ok && b.Window != nil && split.Before < b.Window.OldestRevision {
 		split.outside, split.lost = true, !knowsBefore(ctx, b, filter, split.Before+1)
 	}
@@ -213,7 +213,7 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 					current.TTL = is.TTL
 				}
 				switch shed := rules.ttlToShed(current); {
-				case was.TTL != 0 && cfg.AllowMsgTTL: // Otherwise it is a fixed deadline from the bucket's TTL, which starts again.
+				case was.TTL != 0 && rules.keyTTLs: // Otherwise it is a fixed deadline from the bucket's TTL, which starts again.
 					plan.ttls[key] = was.TTL
 				case shed > 0:
 					plan.renewed[key] = true
