@@ -69,14 +69,18 @@ func (g *generator) logins(r *roster, rotate []string, unmerged string) error {
 	users := slices.AppendSeq(append(r.hashed(), builtinUsers...), maps.Keys(g.state.Hashes))
 	slices.Sort(users)
 	for _, user := range slices.Compact(users) {
-		before := g.state.Hashes[user]
+		before, leftover := g.state.Hashes[user], g.hasLeftoverPassword(user)
+		if leftover {
+			g.set(path.Join(passwordsDir, user), secret, newPassword())
+			g.report("Replaced %s/%s, because it had the password of a removed user.", passwordsDir, user)
+		}
 		if err := g.password(user); err != nil {
 			return err
 		}
 		if g.passwords[user] == "" {
 			continue
 		}
-		rotated := before != "" && before != g.state.Hashes[user] || slices.Contains(rotate, user)
+		rotated := leftover || (before != "" && before != g.state.Hashes[user]) || slices.Contains(rotate, user)
 		if rotated {
 			g.rotated = append(g.rotated, user)
 			g.report("Changed the password of user %s. Its login is in %s.", user, Context(user))
@@ -115,6 +119,18 @@ func matches(hash, password string) bool {
 	return bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
 }
 
+// hasLeftoverPassword reports whether a new user's password file is that of a removed user. The file and its context
+// stay behind if a colleague has removed the user in another copy. A chosen password has no context yet.
+func (g *generator) hasLeftoverPassword(user string) bool {
+	if g.First || g.state.Hashes[user] != "" {
+		return false
+	}
+	text, _ := g.read(path.Join(passwordsDir, user))
+	context, _ := g.read(Context(user))
+	text = bytes.TrimSpace(text)
+	return len(text) > 0 && bytes.Contains(context, text)
+}
+
 // password reads or creates a user's password, and updates its hash.
 func (g *generator) password(user string) error {
 	file, hash := path.Join(passwordsDir, user), g.state.Hashes[user]
@@ -126,11 +142,6 @@ func (g *generator) password(user string) error {
 	case !exists:
 		text = newPassword()
 		g.set(file, secret, text)
-	case hash == "" && !g.First:
-		// A chosen password has no context yet. Both stay behind if a colleague has removed the user in another copy.
-		if context, _ := g.read(Context(user)); bytes.Contains(context, bytes.TrimSpace(text)) {
-			g.warn("user %s gets the password of a removed user again, from %s; unless you intend that, use --rotate-password %[1]s before you apply", user, file)
-		}
 	}
 	password := strings.TrimSpace(string(text))
 	if password == "" || !quotable(password) {

@@ -112,7 +112,7 @@ func TestCheckoutNeedsCurrentSecrets(t *testing.T) {
 	}
 }
 
-func TestRevokedPasswordDoesNotReturnSilently(t *testing.T) {
+func TestRevokedPasswordDoesNotReturn(t *testing.T) {
 	f, colleague, user := newFixture(t), fixture{t, t.TempDir()}, addShop.AddUser
 	for _, o := range []Options{addShop, {RemoveUsers: []string{user}}} {
 		f.init(o)
@@ -120,16 +120,14 @@ func TestRevokedPasswordDoesNotReturnSilently(t *testing.T) {
 		colleague.fetch(f, append(committed, ignored...))
 	}
 	revoked := colleague.read("passwords/" + user)
-	if warnings := colleague.init(addShop); !strings.Contains(warnings, "--rotate-password "+user) {
-		t.Errorf("a leftover password: %q", warnings)
-	}
-	colleague.init(Options{Rotate: []string{user}})
-	if colleague.login(user) == strings.TrimSpace(revoked) {
-		t.Error("the advice did not change the password")
+	colleague.init(addShop)
+	if login := colleague.login(user); login == strings.TrimSpace(revoked) || login != strings.TrimSpace(colleague.read("passwords/"+user)) {
+		t.Errorf("the user logs in with %q; the revoked password is %q", login, revoked)
 	}
 	f.write("passwords/"+user, "chosen")
-	if warnings := f.init(addShop); strings.Contains(warnings, "removed user") {
-		t.Errorf("a chosen password: %q", warnings)
+	f.init(addShop)
+	if login := f.login(user); login != "chosen" {
+		t.Errorf("a chosen password became %q", login)
 	}
 }
 
