@@ -152,7 +152,9 @@ func (b *backupCommand) createCommand() *cobra.Command {
 		Long: `Writes a full copy of each bucket and stream, with its durable consumers. It exits with 0 only if nothing is missing.
 
 With --follow it keeps running and writes increments, so that restore --to-time can return to any moment. Several
-processes may run with the same target; one works and the others stand by.`,
+processes may run with the same target; one works and the others stand by.
+
+If the server encrypts its data, a new target needs --recipient, S3's --sse, or --unencrypted.`,
 		Example: `  cleat backup create ./backups
   cleat backup create s3://backups/prod --follow --keep 30d`,
 		Args: cli.Args("<target> [name...]"),
@@ -200,6 +202,7 @@ processes may run with the same target; one works and the others stand by.`,
 				return err
 			}
 		}
+		follower.TargetEncrypts = b.target.SSE != "" || b.target.KMSKey != ""
 		follower.Selection = append(streamNames(buckets), args[1:]...)
 		return b.online(cmd, func(ctx context.Context, r *clientRun) error {
 			if follow {
@@ -231,6 +234,7 @@ processes may run with the same target; one works and the others stand by.`,
 	f.StringVar(&metricsFile, "metrics-file", "", "write the time of the last complete backup to this `FILE`, for node_exporter's textfile collector")
 	f.StringArrayVar(&recipients, "recipient", nil, "encrypt to this age public `KEY`; may be repeated")
 	f.StringArrayVar(&recipientFiles, "recipients-file", nil, "encrypt to the age public keys in this `FILE`")
+	f.BoolVar(&follower.Unencrypted, "unencrypted", false, "without a recipient, allow plain text even if the server encrypts its data")
 	b.addIdentityFlag(cmd, "an age identity `FILE`, with which --follow continues an encrypted backup without a gap")
 	return cmd
 }
@@ -417,8 +421,10 @@ func (b *backupCommand) restoreCommand() *cobra.Command {
 		Use:   "restore <target>",
 		Short: "Restore buckets and streams, optionally to a point in time",
 		Long: `Restores the latest state, or that at --to-time. It checks all files first and never overwrites a bucket. Values keep
-their revisions. The next revision is advanced by --bump-revision, so that fencing tokens are not issued twice.
+their revisions. The next revision jumps ahead, so that fencing tokens are not issued twice, even by a second restore.
 By default, a memory bucket continues at the Unix time in microseconds instead, as it does after a loss.
+
+If data may be missing, it restores what it can, names the rest, and exits with 1.
 
 The target may also be a directory that cleat kv backup, nats stream backup or nats account backup wrote.`,
 		Example: `  cleat backup restore ./backups --bucket CONFIG
@@ -444,6 +450,9 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 		if err != nil {
 			return err
 		}
+		if !cmd.Flags().Changed("bump-revision") {
+			o.Bump, o.Grow = backup.DefaultBump, true
+		}
 		o.Streams = append(o.Streams, streamNames(buckets)...)
 		return b.online(cmd, func(ctx context.Context, r *clientRun) error {
 			o.RollbackFlags = slices.Concat([]string{"--from-backup", args[0]}, b.accessFlags(), r.Target.Flags)
@@ -468,7 +477,7 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 			}
 			if n := int(warnings.Load()); n > 0 && len(done) > 0 && err == nil { // The list may have pushed them off the screen.
 				err = r.out.Flush()
-				note(fmt.Sprintf("the restore gave %s above; some data may be missing", cli.Plural(n, "warning")))
+				note(fmt.Sprintf("the restore gave %s above", cli.Plural(n, "warning")))
 			}
 			return err
 		})
@@ -484,7 +493,7 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 	f.BoolVar(&o.NoPlacement, "no-placement", false, "ignore the placement in the backup")
 	f.BoolVar(&o.SkipExisting, "skip-existing", false, "skip buckets and streams that exist instead of failing")
 	f.BoolVar(&o.ReplaceEmpty, "replace-empty", false, "take the place of buckets and streams that have never been written to")
-	f.Uint64Var(&o.Bump, "bump-revision", backup.DefaultBump, "advance the next revision by `N`")
+	f.Uint64Var(&o.Bump, "bump-revision", 0, "advance the next revision by exactly `N` "+bumpDefault)
 	b.addIdentityFlag(cmd, "decrypt with the age identity in this `FILE`")
 	return cmd
 }

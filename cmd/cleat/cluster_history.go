@@ -5,13 +5,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cluster"
 )
 
 // bumpMax keeps revisions well below 2^53, beyond which JavaScript clients cannot represent them.
 const bumpMax = 1 << 50
+
+// bumpDefault ends the usage of every --bump-revision.
+const bumpDefault = "(default: a billion, and more as time passes)"
 
 func (k *clusterCommand) newHistoryCommand() *cobra.Command {
 	var from string
@@ -33,7 +35,7 @@ fencing tokens are not issued twice, and watchers, mirrors and backups notice th
 		switch {
 		case from == "":
 			return cli.Usagef("--from is required: give the data directory of the stopped server")
-		case bump == 0 || bump > bumpMax:
+		case cmd.Flags().Changed("bump-revision") && (bump == 0 || bump > bumpMax):
 			return cli.Usagef("invalid --bump-revision %d: use 1 to %d", bump, uint64(bumpMax))
 		}
 		o, err := key.offlineOptions(cmd, from, true)
@@ -54,6 +56,6 @@ fencing tokens are not issued twice, and watchers, mirrors and backups notice th
 	}
 	key.add(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "data `DIRECTORY` (store_dir) of the stopped server")
-	cmd.Flags().Uint64Var(&bump, "bump-revision", api.RevisionJump, "advance each bucket's next revision by `N`; use more if you restore the same snapshot again")
+	cmd.Flags().Uint64Var(&bump, "bump-revision", 0, "advance each bucket's next revision by exactly `N` "+bumpDefault)
 	return cmd
 }

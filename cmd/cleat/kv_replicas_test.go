@@ -40,7 +40,7 @@ func TestCommandsWithRaisedBucket(t *testing.T) {
 		for through, want := range map[tool]string{user: "3", {t, exe, process.New(t, "").URL()}: "1"} {
 			through.expect(0, nil, restore...)
 			replicas(through, want, "kv", "add", "raised", "--history", "5", "--metadata", "a=b")
-			through.expect(0, []string{"1000000002"}, "kv", "put", "raised", "k", "w", "-o", "json")
+			through.expect(0, []string{`"revision": 10`}, "kv", "put", "raised", "k", "w", "-o", "json")
 		}
 	}
 	if out, _ := user.run("kv", "edit", "raised", "--replicas", "1", "--dry-run"); !strings.Contains(out, "num_replicas") || strings.Contains(out, "asked") {

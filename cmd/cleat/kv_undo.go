@@ -176,8 +176,9 @@ for confirmation.
 --before takes the revision of the mistake from kv log, and undoes it, its whole transaction and all later changes. --to
 takes the time or revision of the state itself. Either needs a retention window that reaches it (see kv add --retain).
 
-With --from-backup, it reads that state from a backup instead. That needs no retention window, and also brings back
-values that were purged.
+With --from-backup, it reads that state from a backup instead. That needs no retention window. A purged value returns
+only if the filter is narrower than '>'. Without any filter, a key that had a TTL and is gone now is skipped too, because
+its purge marker may have expired.
 
 A rollback writes new revisions, so watchers follow and revisions never go backward. It skips keys whose earlier value
 has expired or was purged, ephemeral keys, and keys that belong to a lease or a lock. It refuses a moment that would
@@ -206,6 +207,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			past, filter := kvclient.Past{Client: r.Client, Bucket: args[0], At: &to}, patternOf(args)
+			source.unfiltered = len(args) == 1
 			plan, err := source.plan(ctx, r, past, filter)
 			if err != nil {
 				return err
@@ -226,7 +228,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 			if err := r.confirm(ctx, force, question, "Skipping rollback"); err != nil {
 				return err
 			}
-			return rollBack(ctx, r, past, filter, plan, source.flags())
+			return rollBack(ctx, r, past, filter, plan, &source)
 		}),
 	}
 	f := cmd.Flags()
@@ -277,13 +279,16 @@ func checkRollback(plan *kvclient.Rollback, bucket, filter string) error {
 	return nil
 }
 
-// rollBack applies a plan that restores keys to their past values, and prints the changes that were made. source
-// holds the flags that select a backup.
-func rollBack(ctx context.Context, r *clientRun, past kvclient.Past, filter string, plan *kvclient.Rollback, source []string) error {
+// rollBack applies a plan that restores keys to their past values, and prints the changes that were made.
+func rollBack(ctx context.Context, r *clientRun, past kvclient.Past, filter string, plan *kvclient.Rollback, source *backupSource) error {
 	results, err := past.Roll(ctx, plan)
 	reportErr := reportImport(r, past.Bucket, plan.Changes[:len(results)], results)
 	if err != nil {
-		again := slices.Concat([]string{"cleat", "kv", "rollback", past.Bucket, filter}, past.At.Flag(), source)
+		again := []string{"cleat", "kv", "rollback", past.Bucket}
+		if !source.unfiltered || source.location == "" { // With a backup, even ">" asks for more keys.
+			again = append(again, filter)
+		}
+		again = slices.Concat(again, past.At.Flag(), source.flags())
 		if r.Message != "" {
 			again = append(again, "--message", r.Message)
 		}

@@ -22,6 +22,7 @@ type backupSource struct {
 	access             backupCommand
 	location, from, id string
 
+	unfiltered  bool   // the rollback has no filter, not even ">"
 	moment      string // the time of the state that was read
 	firstUndone uint64 // the revision that follows it
 }
@@ -79,9 +80,6 @@ func (s *backupSource) plan(ctx context.Context, r *clientRun, past kvclient.Pas
 		return nil, &cli.Error{Code: cli.ExitConflict, Err: err,
 			Hints: []string{"to undo the transaction: " + r.Target.Command(undo...), "to keep it: " + r.Target.Command(keep...)}}
 	}
-	if err == nil && s.location != "" && len(plan.Changes) > 0 {
-		note("warning: a rollback from a backup also brings back values that were purged since")
-	}
 	return plan, s.adviseRestore(ctx, r, past.Bucket, err)
 }
 
@@ -100,7 +98,7 @@ func (s *backupSource) adviseRestore(ctx context.Context, r *clientRun, bucket s
 
 func (s *backupSource) query(live *natskv.Bucket, filter string) backup.KeysQuery {
 	return backup.KeysQuery{Live: live, Filter: filter, From: s.from, Backup: s.id, Notify: note, Rollback: func(to string) string {
-		return cli.Words(kvclient.RollbackCommand(live.Name, filter, to, s.flags()...)...)
+		return cli.Words(kvclient.AskForAllKeys(kvclient.RollbackCommand(live.Name, filter, to, s.flags()...), !s.unfiltered)...)
 	}}
 }
 
@@ -145,5 +143,6 @@ func (s *backupSource) read(ctx context.Context, r *clientRun, live *natskv.Buck
 	} else {
 		r.out.Printf("%s\n", used)
 	}
+	keys.Unfiltered, keys.Flags = s.unfiltered, s.flags()
 	return &keys.Saved, nil
 }

@@ -10,6 +10,19 @@ const HeaderIdentity = "Nats-Stream-Identity"
 // have issued revisions that the copy never saw, and clients may hold them as fencing tokens.
 const RevisionJump = 1_000_000_000
 
+// jumpPerMillisecond exceeds the rate at which a bucket issues revisions over any long time.
+const jumpPerMillisecond = 100
+
+// JumpGrowth returns what a restore of a bucket adds to RevisionJump by default, so that it also skips the revisions that
+// an earlier restore of the same data has issued. began is when the restored epoch began, or the zero time if that is
+// unknown. Counting from the backup's own time would give a newer backup lower revisions than an older one.
+func JumpGrowth(began, now time.Time) uint64 {
+	if began.Unix() <= 0 {
+		return 0
+	}
+	return uint64(max(now.Sub(began).Milliseconds(), 0)) * jumpPerMillisecond
+}
+
 // ClockRevision is the revision after which a lost memory bucket continues: the Unix time in microseconds. No bucket
 // issues revisions that fast, and the time stays below 2^53 until 2255.
 func ClockRevision(now time.Time) uint64 { return uint64(max(0, now.UnixMicro())) }
@@ -29,4 +42,6 @@ type ListOrigin struct {
 	Cluster string    `json:"cluster"` // random; a cluster that starts again without its data has a new one
 	Account string    `json:"account"`
 	Time    time.Time `json:"time"` // the cluster's time before the list was read
+
+	Encrypted bool `json:"encrypted,omitempty"` // the server that answers encrypts its data directory
 }

@@ -5,6 +5,15 @@ import (
 	"time"
 )
 
+func TestJumpGrowth(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	for began, want := range map[time.Time]uint64{now.Add(-time.Second): 100_000, now.Add(time.Hour): 0, {}: 0, time.Unix(0, 0): 0} {
+		if got := JumpGrowth(began, now); got != want {
+			t.Errorf("since %v: got %d, want %d", began, got, want)
+		}
+	}
+}
+
 func TestRestoredRevision(t *testing.T) {
 	const clock = 1_800_000_000_000_000
 	for name, c := range map[string]struct {

@@ -7,6 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 // GroupInfo is what this server knows of a group. How far others are only the leader knows. Another member knows whether
@@ -89,5 +90,7 @@ func (c *Cluster) Room() (bytes int64, ok bool) {
 
 // Origin returns the cluster id, account and time that identify the source of a backup.
 func (c *Cluster) Origin(account string) *api.ListOrigin {
-	return &api.ListOrigin{Cluster: fmt.Sprintf("%016x", c.Identity().Cluster), Account: account, Time: time.Unix(0, c.Clock.Now()).UTC()}
+	_, encrypted := c.opts.FS.(*disk.Encrypted)
+	return &api.ListOrigin{Cluster: fmt.Sprintf("%016x", c.Identity().Cluster), Account: account, Time: time.Unix(0, c.Clock.Now()).UTC(),
+		Encrypted: encrypted}
 }

@@ -22,7 +22,8 @@ func releasedManuals() map[string]string {
 	return commits
 }
 
-// differences lists every edit that an example of a released manual needs in order to pass on this build.
+// differences lists every edit that an example of a released manual needs in order to pass on this build. An empty
+// version stands for all.
 var differences = []struct{ version, page, was, is, reason string }{
 	{"0.5", "undo", `~ db.host: "wrong" -> "db1"`, "~ db.host", namesOnly},
 	{"0.5", "undo", `+ db.port: "5432"`, "+ db.port", namesOnly},
@@ -32,7 +33,10 @@ var differences = []struct{ version, page, was, is, reason string }{
 	{"0.7", "undo", `~ db.host: "wrong" -> "db1"`, "~ db.host", namesOnly},
 	{"0.7", "undo", `+ db.port: "5432"`, "+ db.port", namesOnly},
 	{"0.7", "undo", `+ db.host: "db1"`, "+ db.host", namesOnly},
+	{"", "backup", "next revision 1000000003", "next revision 10...", growingJump},
 }
+
+const growingJump = "the jump grows with time, so that a second restore issues higher fencing tokens"
 
 const namesOnly = "a forced rollback without a terminal prints no values, because they may be secrets"
 
@@ -54,7 +58,7 @@ func TestReleasedManuals(t *testing.T) {
 			}
 			text := git("show", revision+":"+file)
 			for _, d := range differences {
-				if d.version != version || d.page != page {
+				if (d.version != "" && d.version != version) || d.page != page {
 					continue
 				}
 				if !strings.Contains(text, d.was) {

@@ -120,7 +120,7 @@ func TestRestoreNamesWhatItLeavesOut(t *testing.T) {
 		must(b.PutString(r.ctx, "other", "v"))
 	}
 	again := RestoreOptions{SkipExisting: true, Bump: DefaultBump}
-	r.ok(r.restore(again))
+	r.fails(r.restore(again), "data may be missing")
 	r.noted("leaving out KV_gone")
 	r.noted("created anew")
 	r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
@@ -272,7 +272,10 @@ func TestErasedValuesLeaveNoGap(t *testing.T) {
 					t.Fatal(w.head.Gaps)
 				}
 				r.expect(before, saved)
-				r.expect(during, "")
+				r.fails(r.restore(RestoreOptions{To: during, As: "during"}), "data may be missing")
+				if got := r.dump("during"); got != "" {
+					t.Errorf("restored %s", got)
+				}
 				r.noted("lacks 1 message")
 				r.expect(time.Time{}, r.dump("B"))
 				if strings.Contains(r.notes, "lacks") {
@@ -280,6 +283,16 @@ func TestErasedValuesLeaveNoGap(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// restoreDespiteErasures accepts that a restore to a time cannot know whether erased messages existed by then.
+func (r *rig) restoreDespiteErasures(o RestoreOptions) {
+	r.Helper()
+	if err := r.restore(o); !o.To.IsZero() && strings.Contains(r.notes, "a later purge erased") {
+		r.fails(err, "data may be missing")
+	} else {
+		r.ok(err)
 	}
 }
 
@@ -306,7 +319,7 @@ func TestObjectOverwritesStayIncremental(t *testing.T) {
 		t.Fatalf("full copies: %v, gaps: %v %v", full, w.head.Gaps, next.head.Gaps)
 	}
 	for at, want := range moments {
-		r.ok(r.restore(RestoreOptions{To: at, Streams: []string{"OBJ_files"}, As: "old"}))
+		r.restoreDespiteErasures(RestoreOptions{To: at, Streams: []string{"OBJ_files"}, As: "old"})
 		old := must(r.js.ObjectStore(r.ctx, "old"))
 		if got := must(old.GetString(r.ctx, "link")); got != want || must(old.GetInfo(r.ctx, "doc")).Bucket != "old" {
 			t.Errorf("at %v: got %q, want %q", at, got, want)
@@ -358,7 +371,7 @@ func TestRandomRemovals(t *testing.T) {
 		}
 	}
 	for at, want := range moments {
-		r.ok(r.restore(RestoreOptions{To: at, As: "COPY"})) // Beside the live stream.
+		r.restoreDespiteErasures(RestoreOptions{To: at, As: "COPY"}) // Beside the live stream.
 		if got := r.dumpStream("COPY", ""); got != want {
 			t.Fatalf("restored to %v:\n%s\nwant:\n%s", at, got, want)
 		}
@@ -473,7 +486,7 @@ func TestSingleStreamBackupRecognizesItsBucket(t *testing.T) {
 	r.noted("skipping bucket empty, because it exists\n")
 	r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
 	r.bucket("B", 1)
-	r.ok(r.restore(again))
+	r.fails(r.restore(again), "data may be missing")
 	r.noted("skipping bucket B, because it exists, but it was created anew")
 }
 

@@ -146,6 +146,7 @@ func (o *RestoreOptions) notePurges(c *catalog, points []*point) {
 		for _, t := range moments[max(0, len(moments)-purgesKept):] {
 			bucket, _ := kv.BucketName(p.name)
 			rollback := kvclient.RollbackCommand(bucket, ">", Timestamp(t), o.RollbackFlags...)
+			rollback = kvclient.AskForAllKeys(rollback, p.segment.Config.AllowMsgTTL || p.segment.Config.MaxAge > 0)
 			if o.From != "" {
 				rollback = append(rollback, "--from", o.From)
 			}

@@ -214,17 +214,6 @@ func TestEditThatIsTakenBackLeavesAGap(t *testing.T) {
 	r.expect(time.Time{}, r.dump("B"))
 }
 
-func TestSingleBackupOfAMirrorWarns(t *testing.T) {
-	r := newRig(t)
-	r.fill("B", 1)
-	must(r.js.CreateKeyValue(r.ctx, jetstream.KeyValueConfig{Bucket: "M", Mirror: &jetstream.StreamSource{Name: "B"}}))
-	client := kvclient.Client{Session: r.session, Warn: func(text string) { r.notes += text }}
-	must(client.Backup(r.ctx, "M", filepath.Join(r.dir, "M")))
-	if !strings.Contains(r.notes, "will not restore") {
-		t.Errorf("warnings: %q", r.notes)
-	}
-}
-
 func TestDeletingAMissingObjectSucceeds(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Has("location") {
@@ -330,8 +319,8 @@ func TestMissedValueDoesNotReviveItsPredecessor(t *testing.T) {
 	must(r.js.Publish(r.ctx, "$KV.B.k", []byte("current"), jetstream.WithMsgTTL(time.Second)))
 	r.awaitMessages("B", 0)
 	r.follow()
-	r.expect(r.timeOf(2), "")
-	if !strings.Contains(r.notes, "lacks 1 message") {
+	r.fails(r.restore(RestoreOptions{To: r.timeOf(2), As: "C"}), "data may be missing")
+	if r.dump("C") != "" || !strings.Contains(r.notes, "lacks 1 message") {
 		t.Errorf("notes: %q", r.notes)
 	}
 }

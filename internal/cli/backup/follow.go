@@ -40,6 +40,18 @@ type Follower struct {
 	active   atomic.Bool
 	complete atomic.Pointer[time.Time] // of the last complete checkpoint; nil if there is none
 	gaps     atomic.Int64
+
+	admitted bool // checkPlaintext has passed
+}
+
+// checkPlaintext checks only once, so that a follower continues if its files disappear or the servers get a key.
+func (f *Follower) checkPlaintext(c *catalog, v *survey) error {
+	if f.admitted {
+		return nil
+	}
+	err := f.Store.checkPlaintext(c, v, f.Options)
+	f.admitted = err == nil
+	return err
 }
 
 func (f *Follower) source() source { return source{kvclient.Client{Session: f.Session}} }
@@ -67,6 +79,13 @@ func (f *Follower) Run(ctx context.Context) error {
 	if err != nil && !natskv.Recoverable(err) {
 		return err
 	}
+	if err == nil { // Otherwise takeOver checks it.
+		if c, err := f.Store.catalog(ctx); err == nil {
+			if err := f.checkPlaintext(c, v); err != nil {
+				return err
+			}
+		}
+	}
 	// The lock outlives ctx, so that a standby waits for the final checkpoint.
 	defer background(context.WithoutCancel(ctx), f.contend)()
 	f.standBy(ctx, false)
@@ -80,7 +99,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		}
 		switch {
 		case ctx.Err() != nil:
-		case f.Session.Conn.IsClosed(), !started && (natskv.Denied(err) || errors.Is(err, os.ErrPermission)):
+		case f.Session.Conn.IsClosed(), errors.Is(err, errPlaintext), !started && (natskv.Denied(err) || errors.Is(err, os.ErrPermission)):
 			return err
 		case errors.Is(err, errYield):
 			f.Notify("standing by, because " + err.Error())
@@ -270,6 +289,9 @@ func (f *Follower) takeOver(ctx context.Context) (*writer, error) {
 	}
 	c, err := f.Store.catalog(ctx)
 	if err != nil {
+		return nil, err
+	}
+	if err := f.checkPlaintext(c, v); err != nil {
 		return nil, err
 	}
 	w := f.newWriter()

@@ -37,7 +37,7 @@ type KeysQuery struct {
 
 	From, Backup string // as in RestoreOptions; either also accepts an unrelated bucket of the same name
 	Notify       func(text string)
-	Rollback     func(to string) string // returns the command that repeats the rollback with --to; needed only with Before
+	Rollback     func(to string) string // returns the command that repeats the rollback with --to
 }
 
 func (q *KeysQuery) stream() string { return q.Live.Info.Config.Name }
@@ -45,7 +45,6 @@ func (q *KeysQuery) stream() string { return q.Live.Info.Config.Name }
 // Keys is the state of a bucket in a backup.
 type Keys struct {
 	Backup   string
-	AsOf     time.Time
 	Revision uint64
 	kvclient.Saved
 }
@@ -55,6 +54,9 @@ func (s *Store) ReadKeys(ctx context.Context, session *cli.Session, q KeysQuery)
 	p, err := s.findKeys(ctx, &q, liveOwner(ctx, session))
 	if err == nil {
 		err = q.checkEpoch(p)
+	}
+	if err == nil {
+		err = q.checkCopyTime(ctx, session, p)
 	}
 	var keys *Keys
 	if err == nil {
@@ -133,10 +135,6 @@ func (s *Store) findMoment(ctx context.Context, c *catalog, o *RestoreOptions, q
 	points, err := s.plan(ctx, c, o)
 	if err != nil {
 		return nil, err
-	}
-	if p := points[0]; !p.asOf.Equal(q.Time) {
-		q.Notify(fmt.Sprintf("warning: no continuous backup covers %s, so the rollback goes back further, to the full copy of %s",
-			Timestamp(q.Time), Timestamp(p.asOf)))
 	}
 	return points[0], nil
 }
@@ -325,8 +323,9 @@ func (s *Store) readKeys(ctx context.Context, p *point, prefix, filter string) (
 	}
 	txn := api.FindTransaction(st.last, func(seq uint64) api.Write { return near[seq] })
 	shapes = slices.DeleteFunc(shapes, func(e api.PastEntry) bool { return e.Revision > txn.Boundary(st.last) })
-	saved := kvclient.Saved{Entries: slices.Collect(maps.Values(newest)), Shapes: shapes, Transaction: txn}
-	return &Keys{Backup: p.backup, AsOf: p.asOf, Revision: st.last, Saved: saved}, nil
+	saved := kvclient.Saved{Entries: slices.Collect(maps.Values(newest)), Shapes: shapes, Transaction: txn,
+		AsOf: p.asOf, MaxAge: p.segment.configAt(p.cutoff).MaxAge}
+	return &Keys{Backup: p.backup, Revision: st.last, Saved: saved}, nil
 }
 
 // ownTTL returns the TTL with which a message was stored, in the form of api.PastEntry.TTL.

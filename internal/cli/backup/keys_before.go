@@ -37,7 +37,7 @@ func (s *Store) segmentEnds(ctx context.Context, c *catalog, o *RestoreOptions, 
 			}
 		}
 		for _, seg := range line.segments[name] {
-			if end := (&point{name: name, backup: h.ID, segment: seg, asOf: seg.through}); q.checkEpoch(end) == nil {
+			if end := (&point{name: name, backup: h.ID, segment: seg, asOf: seg.through, listed: h.copyTime()}); q.checkEpoch(end) == nil {
 				ends = append(ends, end)
 			} else if unrelated == nil {
 				unrelated = end
@@ -114,8 +114,6 @@ func (q *KeysQuery) lastStateBefore(ends []*point) (*point, error) {
 		}
 	}
 	if nearest != nil && nearest.segment.last == revision-1 {
-		q.Notify(fmt.Sprintf("warning: no continuous backup covers revision %d, so the rollback uses the last copy of revision %d, as of %s",
-			revision, revision-1, Timestamp(nearest.asOf)))
 		return nearest, nil
 	}
 	e := &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup has %s just before revision %d", kv.Label(q.stream()), revision),
@@ -130,7 +128,7 @@ func (q *KeysQuery) lastStateBefore(ends []*point) (*point, error) {
 		if len(also) > 0 {
 			difference = "also undoes " + strings.Join(also, " and ")
 		}
-		e.Hints[0] = fmt.Sprintf("the nearest earlier state %s: %s", difference, q.Rollback(Timestamp(nearest.asOf)))
+		e.Hints[0] = fmt.Sprintf("the nearest earlier state %s: %s", difference, q.Rollback(Timestamp(nearest.moment())))
 	}
 	return nil, e
 }

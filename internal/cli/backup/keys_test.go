@@ -22,6 +22,9 @@ func (r *rig) keys(q KeysQuery) (map[string]string, error) {
 	if q.Notify == nil {
 		q.Notify = quiet
 	}
+	if q.Rollback == nil {
+		q.Rollback = func(to string) string { return "--to " + to }
+	}
 	found, err := r.store.ReadKeys(r.ctx, r.session, q)
 	if err != nil {
 		return nil, err
@@ -137,7 +140,9 @@ func TestKeysRefuseAmbiguityAndDamage(t *testing.T) {
 	r.fails(err, "ambiguous")
 	_, err = r.keys(KeysQuery{Time: then})
 	r.fails(err, "another bucket")
-	r.expectKeys(KeysQuery{Time: then, Backup: first.ID}, map[string]string{"k": "first"})
+	_, err = r.keys(KeysQuery{Time: then, Backup: first.ID})
+	r.fails(err, "no continuous backup covers")
+	r.expectKeys(KeysQuery{Time: *first.To, Backup: first.ID}, map[string]string{"k": "first"})
 
 	other := newRigOn(t, r.dir)
 	other.bucket("B", 1)

@@ -108,7 +108,7 @@ func (p *planner) preferLatest(ctx context.Context, s *Store, c *catalog, heads 
 			err = s.checkPresent(ctx, line.files)
 		}
 		if err != nil {
-			p.Notify(fmt.Sprintf("warning: backup %s may have later revisions, but cannot be used: %v", h.ID, err))
+			p.lack("backup %s may have later revisions, but cannot be used: %v", h.ID, err)
 			continue
 		}
 		for _, at := range ahead {
@@ -256,7 +256,7 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 		return nil, false, errNotCovered(uncovered, time.Time{}, next)
 	}
 	s := segments[i]
-	at = &point{name: name, backup: h.ID, segment: s, asOf: s.through}
+	at = &point{name: name, backup: h.ID, segment: s, asOf: s.through, listed: h.copyTime()}
 	switch {
 	case !s.deleted.IsZero() && p.To.IsZero() && len(p.Streams) > 0:
 		// A stream that is requested by name is restored as it was before its deletion.
@@ -282,6 +282,22 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 		return nil, false, errNotCovered(uncovered, s.through, next)
 	}
 	return at, false, nil
+}
+
+// noteDamaged makes a restore fail in the end if a backup that it has ignored may have had a later state of a stream, or
+// other streams. An ID begins with the backup's start time.
+func (o *RestoreOptions) noteDamaged(c *catalog, points []*point) {
+	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
+		tooLate := !o.To.IsZero() && id > newID(o.To.Add(time.Millisecond))
+		if o.Backup != "" || tooLate {
+			continue
+		}
+		later := slices.ContainsFunc(points, func(p *point) bool { return p.backup < id })
+		allNamed := len(o.Streams) > 0 || slices.ContainsFunc(points, func(p *point) bool { return len(c.find(p.backup).Selection) == 0 })
+		if later || !allNamed {
+			o.lack("backup %s may have data that the restore lacks, but it is %s", id, c.damaged[id].status())
+		}
+	}
 }
 
 // noteLeftOut warns about streams that are in some backup, but that a restore of the whole account does not include.

@@ -18,13 +18,26 @@ type point struct {
 	segment *segment
 	cutoff  time.Time // zero: the end of the segment
 	asOf    time.Time
-	upTo    uint64 // the last revision to include, of several with the time cutoff; 0: all
-	before  uint64 // the first revision to exclude, whatever its time; 0: none
+	listed  time.Time // see head.copyTime
+	upTo    uint64    // the last revision to include, of several with the time cutoff; 0: all
+	before  uint64    // the first revision to exclude, whatever its time; 0: none
 	earlier []EarlierHistory
 
 	// horizon is the earliest time to which any stream of the same restore is restored, or zero. Consumers must not be
 	// restored to a later time, because their workers' results may be in that stream.
 	horizon time.Time
+}
+
+// moment returns the time that selects the point. A one-time backup copies its streams one after another, and is
+// selected by the time of the last.
+func (p *point) moment() time.Time { return later(p.asOf, p.listed) }
+
+// copyTime returns the time that list shows for a one-time backup, and the zero time for a continuous one.
+func (h *head) copyTime() time.Time {
+	if h.Follow {
+		return time.Time{}
+	}
+	return h.To
 }
 
 // includes reports whether a change at a log time precedes the point.

@@ -36,6 +36,7 @@ type RestoreOptions struct {
 	SkipExisting bool
 	ReplaceEmpty bool // take the place of a stream that has never been written to
 	Bump         uint64
+	Grow         bool // add api.JumpGrowth to the Bump of a bucket
 	Notify       func(text string)
 
 	// RollbackFlags are the flags with which kv rollback reaches the same target and server.
@@ -43,6 +44,7 @@ type RestoreOptions struct {
 
 	account  string   // the connection's account; empty if unknown
 	uncopied []string // see plan
+	lacks    []string // what the restored data is, or may be, missing; see lack
 }
 
 // Restored describes a restored stream.
@@ -120,9 +122,23 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 		}
 	}
 	if len(failed) == 0 {
-		return done, o.uncopiedError()
+		return done, cmp.Or(o.uncopiedError(), o.lackError())
 	}
 	return done, o.errFailed(failed, causes, len(done) > 0)
+}
+
+// lack warns that the restored data is, or may be, incomplete. The restore continues, but ends with an error.
+func (o *RestoreOptions) lack(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	o.lacks = append(o.lacks, text)
+	o.Notify("warning: " + text)
+}
+
+func (o *RestoreOptions) lackError() error {
+	if len(o.lacks) == 0 {
+		return nil
+	}
+	return &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the restore has finished, but data may be missing"), Hints: cli.FirstLines(o.lacks)}
 }
 
 // run restores one stream.
@@ -252,6 +268,7 @@ func (s *Store) choosePoints(ctx context.Context, all *catalog, o *RestoreOption
 	if err != nil {
 		return nil, err
 	}
+	o.noteDamaged(c, points)
 	o.noteLeftOut(c, points)
 	s.noteEarlier(ctx, all, points, o)
 	o.notePurges(c, points)
@@ -310,9 +327,9 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 			hints = append(hints, "or replace it, because it has never been written to: --replace-empty")
 		}
 		return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s already exists, and a restore never overwrites", label), Hints: hints}
-	case !j.descends(info, o.Bump):
-		o.Notify(fmt.Sprintf("warning: skipping %s, because it exists, but it was created anew and lacks the data of its backup; "+
-			"delete it and restore again, or restore beside it with --as", label))
+	case j.segment.last > 0 && !j.descends(info, o.Bump):
+		o.lack("skipping %s, because it exists, but it was created anew and lacks the data of its backup; "+
+			"delete it and restore again, or restore beside it with --as", label)
 	default:
 		o.Notify(fmt.Sprintf("skipping %s, because it exists", label))
 	}
@@ -358,28 +375,36 @@ func (s *Store) load(ctx context.Context, j *job, c *catalog, o *RestoreOptions)
 			"a restore with --as NEW has no sources", kv.Label(j.name)))
 	}
 	if j.erased > 0 {
-		o.Notify(fmt.Sprintf("warning: %s lacks %s that a later purge erased before the backup received them",
-			kv.Label(j.name), cli.Plural(int(j.erased), "message")))
+		o.lack("%s lacks %s that a later purge erased before the backup received them", kv.Label(j.name), cli.Plural(int(j.erased), "message"))
 	}
 	if st.rewound {
 		o.Notify(fmt.Sprintf("warning: the consumers of %s go back to %s or earlier, because another stream is restored to that time; "+
 			"to avoid that, restore it separately", kv.Label(j.name), Timestamp(j.horizon)))
 	}
-	return j.bump(c, o.Bump)
+	return j.bump(c, o)
 }
 
-// bump advances the restored stream's last revision to the highest revision in any backup plus by. The gap avoids
+// bump advances the restored stream's last revision to the highest revision in any backup plus o.Bump. The gap avoids
 // reusing revisions that were written after the backup, which clients may hold as fencing tokens.
-func (j *job) bump(c *catalog, by uint64) error {
+func (j *job) bump(c *catalog, o *RestoreOptions) error {
+	by, now, bucket := o.Bump, time.Now(), kv.IsBucket(j.config.Name)
 	if by == 0 {
 		return nil
 	}
 	for _, h := range c.heads {
 		j.last = max(j.last, h.Streams[j.name], h.Streams[j.config.Name])
 	}
+	memory := bucket && j.config.Storage == api.MemoryStorage
+	if o.Grow && bucket && !memory {
+		began := j.segment.History.OrFirst(j.segment.Created).Time
+		if began.IsZero() { // An archive of nats-server has only the time of its last write.
+			began = j.asOf
+		}
+		by += api.JumpGrowth(began, now)
+	}
 	if by >= revisionLimit || j.last+by+1 >= revisionLimit {
 		return cli.Usagef("--bump-revision %d would move %s from revision %d to 2^53 or beyond: use a smaller value", by, kv.Label(j.name), j.last)
 	}
-	j.last = api.RestoredRevision(j.last, by, kv.IsBucket(j.config.Name) && j.config.Storage == api.MemoryStorage, time.Now())
+	j.last = api.RestoredRevision(j.last, by, memory, now)
 	return nil
 }

@@ -22,8 +22,9 @@ type survey struct {
 	owner   Owner
 	created map[string]time.Time // of all streams whose state was read, selected or not
 
-	named bool // only the selected streams were read
-	paged bool // the list took several requests
+	named     bool // only the selected streams were read
+	paged     bool // the list took several requests
+	encrypted bool // see api.ListOrigin
 }
 
 // found is a stream that exists. info is nil if its state is unknown.
@@ -34,7 +35,7 @@ type found struct {
 
 // newSurvey returns the survey of streams that were read after the page first.
 func newSurvey(first *page, selection []string, streams []found) *survey {
-	v := &survey{streams: map[string]*api.StreamInfo{}, created: map[string]time.Time{}, owner: first.owner()}
+	v := &survey{streams: map[string]*api.StreamInfo{}, created: map[string]time.Time{}, owner: first.owner(), encrypted: first.Origin.Encrypted}
 	for _, s := range streams {
 		v.add(selection, s)
 	}

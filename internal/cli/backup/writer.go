@@ -28,6 +28,9 @@ const (
 type Options struct {
 	Selection []string          // names of streams or buckets; empty selects the whole account
 	Notify    func(text string) // reports progress; called concurrently
+
+	Unencrypted    bool // the user accepts a plain backup of a server that encrypts its data
+	TargetEncrypts bool // S3 is asked to encrypt the files
 }
 
 // writer writes one backup, one checkpoint at a time.
@@ -109,11 +112,14 @@ func (s *Store) Create(ctx context.Context, session *cli.Session, o Options) (*S
 			Hints: []string{"check the server and the user"}})
 	}
 	switch c, err := s.catalog(ctx); {
-	case natskv.Denied(err): // A one-time backup needs only the permission to write.
+	case natskv.Denied(err): // A one-time backup needs only the permission to write. Its target may be an existing one.
 		w.head.Owner = v.owner
 	case err != nil:
 		return nil, err
 	default:
+		if err := s.checkPlaintext(c, v, o); err != nil {
+			return nil, err
+		}
 		if err := w.identify(ctx, c, v); err != nil {
 			return nil, err
 		}

@@ -26,6 +26,7 @@ type Entry struct {
 	bucket string
 	entry  natskv.Entry
 	delta  uint64
+	expiry bool // the server wrote this marker
 }
 
 // Bucket implements jetstream.KeyValueEntry.
@@ -61,7 +62,8 @@ func newEntry(bucket string, e *natskv.Entry) *Entry {
 	leased := e.Operation == kv.Put && slices.ContainsFunc(api.LeaseHeaders, func(name string) bool { return e.Header.Get(name) != "" })
 	txn := api.BatchRange(e.Revision, e.Header.Get(header.BatchID), e.Header.Get(header.BatchSequence), e.Header.Get(header.BatchCommit))
 	return &Entry{Writer: api.ParseWriter(e.Header.Get(api.HeaderWriter)), Message: e.Header.Get(api.HeaderMessage),
-		TTL: e.Header.Get(jetstream.MsgTTLHeader), Leased: leased, Transaction: txn, bucket: bucket, entry: *e}
+		TTL: e.Header.Get(jetstream.MsgTTLHeader), Leased: leased, Transaction: txn, bucket: bucket, entry: *e,
+		expiry: e.Header.Get(header.MarkerReason) != ""}
 }
 
 // SavedEntry returns the entry of a message in a backup.
@@ -80,5 +82,6 @@ func pastEntry(bucket string, e *api.PastEntry) *Entry {
 		op = kv.Delete
 	}
 	return &Entry{Writer: e.Writer, Message: e.Message, TTL: e.WrittenTTL, Erased: e.Erased, Leased: e.Leased, Transaction: e.Transaction,
-		bucket: bucket, entry: natskv.Entry{Key: e.Key, Value: e.Value, Revision: e.Revision, Created: e.Created, Operation: op}}
+		bucket: bucket, expiry: e.Expiry,
+		entry: natskv.Entry{Key: e.Key, Value: e.Value, Revision: e.Revision, Created: e.Created, Operation: op}}
 }

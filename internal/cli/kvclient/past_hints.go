@@ -244,7 +244,8 @@ func EventHints(ctx context.Context, b *natskv.Bucket, e *api.BucketEvent, sourc
 		}
 	}
 	if !isTTL || !b.Retains() || b.Window != nil && e.Before().Before(b.Window.OldestTime) {
-		words = append(words, source...)
+		ttls := b.Info.Config.AllowMsgTTL || previous > 0 || (!isTTL && b.Info.Config.MaxAge > 0)
+		words = append(AskForAllKeys(words, ttls), source...)
 	}
 	advice := "to return to the moment before " + what
 	if b.Info.State.LastSeq > e.After { // A rollback cannot be told from other writes.

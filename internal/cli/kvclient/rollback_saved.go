@@ -16,6 +16,11 @@ type Saved struct {
 	Entries     []api.PastEntry  // the newest of each key
 	Shapes      []api.PastEntry  // of keyfile.ShapeKeysAbove, oldest first; the last entry of a key counts
 	Transaction *api.Transaction // that wrote the state's revision, or nil
+	AsOf        time.Time
+	MaxAge      time.Duration // the bucket's TTL at that time
+
+	Unfiltered bool     // the user gave no filter, not even ">"
+	Flags      []string // select the same backup in a suggested command
 }
 
 // SavedState reads a state from a backup. Its TTLs are as they were written.
@@ -38,16 +43,31 @@ func (c Past) planFromSaved(ctx context.Context, b *natskv.Bucket, filter string
 	err = c.Scan(ctx, b, filter, WatchOptions{}, func(found jetstream.KeyValueEntry) error {
 		e := found.(*Entry)
 		now = append(now, api.PastEntry{Key: e.Key(), Revision: e.Revision(), Created: e.Created(), Value: e.Value(),
-			Deleted: !e.entry.Exists(), Leased: e.Leased, TTL: header.ParseTTL(e.TTL)})
+			Deleted: !e.entry.Exists(), Expiry: e.expiry, Leased: e.Leased, TTL: header.ParseTTL(e.TTL)})
 		now[len(now)-1].Age(b.Info.Config.MaxAge, b.Info.TimeStamp)
 		return nil
 	})
 	if err != nil {
 		return nil, Explain(err, c.Bucket, filter)
 	}
+	removed, err := c.removedSince(ctx, b, filter, then, now)
+	if err != nil {
+		return nil, Explain(err, c.Bucket, filter)
+	}
+	holdsBack := filter == ">" // Any other filter asks for its keys.
+	for i := range then.Entries {
+		if e := &then.Entries[i]; holdsBack && removed[e.Key] != "" {
+			e.Erased = true
+		}
+	}
 	plan, err := c.planWhole(ctx, b, filter, then, now)
 	if err != nil {
 		return nil, err
+	}
+	if holdsBack {
+		c.explainHeldBack(plan, removed, then.Flags)
+	} else {
+		c.warnOfRevived(plan, removed)
 	}
 	plan.made, plan.agedOut = made, agedOut(then.Entries, plan, b.Info.TimeStamp)
 	return plan, nil

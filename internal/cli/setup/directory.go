@@ -56,6 +56,10 @@ type state struct {
 	Revoked []string          `json:"revoked_keys,omitempty"` // the pins of removed hosts
 	Run     string            `json:"run,omitempty"`          // the id of the last run; "" before version 0.7
 	Week    bool              `json:"retains_week,omitempty"` // new buckets retain a week; a day if it began before version 0.8
+
+	// Plain adds --unencrypted to the backup's options. A target from before version 0.14 has backups already, so it needs
+	// no flag, which the hosts' older binaries would refuse.
+	Plain bool `json:"plain_backup,omitempty"`
 }
 
 // directory collects changes to a cluster's directory until commit. File names are relative, with slashes.

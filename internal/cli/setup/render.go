@@ -31,6 +31,10 @@ func (g *generator) render(name string, h Host) []byte {
 	if g.state.Week {
 		retain, retainInWords = "7d", "a week"
 	}
+	var plainOption, plainArgument string
+	if g.state.Plain {
+		plainOption, plainArgument = " --unencrypted", " --unencrypted,"
+	}
 	return []byte(strings.NewReplacer(
 		"{{cluster}}", g.Name,
 		"{{server}}", h.Name,
@@ -50,6 +54,8 @@ func (g *generator) render(name string, h Host) []byte {
 		"{{backup_password}}", g.passwords["backup"],
 		"{{backup_target}}", g.Backup,
 		"{{backup_port}}", strconv.Itoa(g.BackupPort()),
+		"{{plain_option}}", plainOption,
+		"{{plain_argument}}", plainArgument,
 		"{{backup_env}}", env,
 		"{{backup_job}}", job,
 	).Replace(string(text)))

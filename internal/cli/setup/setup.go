@@ -58,6 +58,9 @@ func plan(dir string, o Options, renew bool, now time.Time) (*generator, error) 
 	if g.Added, err = g.apply(filepath.Base(d.root), o); err != nil {
 		return nil, err
 	}
+	if g.Backup != d.state.Backup {
+		g.state.Plain = true
+	}
 	for _, h := range before {
 		if !slices.Contains(g.Hosts, h) {
 			g.revoke(h)
