@@ -1,17 +1,19 @@
 // The calls of an open bucket.
-import type { Msg } from "@nats-io/transport-node";
-import type { Core } from "./core.js";
+import { deleteMatching, getMany, putMany } from "./bulk.js";
+import { Filling } from "./compute.js";
+import { claimSuffix, type Core } from "./core.js";
+import { count, type Count, type IncrementOptions, nanos } from "./counter.js";
 import { checkFilter } from "./feed.js";
 import { Lease } from "./lease.js";
-import { type Ack, type ApiReply, directReply, expectedRevision, headersOf, type Stored } from "./portable/api.js";
-import { nanosPerMs } from "./portable/contender.js";
+import { type Ack, directReply, expectedRevision, headersOf } from "./portable/api.js";
 import { CleatError, Unavailable } from "./portable/errors.js";
 import { acquire, Lock } from "./portable/lock.js";
-import { type CallOptions, checkOptions, now, timerMax } from "./portable/options.js";
+import { type CallOptions, checkOptions, Deadline, now, timerMax } from "./portable/options.js";
 import { Update, type Work } from "./portable/transaction.js";
-import { checkTTL, encode, type Entry, expected, type Fields, int64, lifetime, type PutOptions, StoredEntry } from "./portable/values.js";
+import { checkTTL, encode, type Entry, entryOf, expected, type Fields, leaseHeader, lifetime, type PutOptions, StoredEntry, type Value } from "./portable/values.js";
 import { Registration } from "./register.js";
 import { View } from "./view.js";
+import { eventOf, type KeyEvent, Watch } from "./watch.js";
 
 /** HoldOptions describe the acquisition of a lock. The timeout and the signal end only the wait. */
 export interface HoldOptions extends CallOptions {
@@ -32,7 +34,6 @@ interface Page {
   next?: string;
 }
 
-type Value = string | Uint8Array;
 type Expiring = CallOptions & { ttl?: number };
 type Conditional = CallOptions & { revision?: number };
 
@@ -47,13 +48,7 @@ const unservedMax = 5;
 const defaultTTL = 10_000;
 const empty = new Uint8Array();
 
-/** entryOf copies the value, which is a slice of the socket's buffer and would keep that alive. */
-const entryOf = (key: string, { value, revision }: Stored): Entry | null => value && new StoredEntry(key, new Uint8Array(value), revision);
-
-const nanos = (ttl: number): bigint => BigInt(checkTTL(ttl)) * BigInt(nanosPerMs);
-
-/** counted decodes the reply to an increment. JSON.parse would round a large value. */
-const counted = (reply: Msg): ApiReply & { digits?: string } => ({ ...reply.json<ApiReply>(), digits: /"value":(-?\d+)/.exec(reply.string())?.[1] });
+const isIterable = (items: unknown): items is Iterable<unknown> => typeof items === "object" && items !== null && Symbol.iterator in items;
 
 /**
  * Bucket is an open bucket. It needs no closing. A call retries through an outage until its timeout, and then throws the code
@@ -71,15 +66,68 @@ export class Bucket {
 
   /** get returns a key's entry, or null if it is missing, deleted or expired. */
   async get(key: string, options: CallOptions = {}): Promise<Entry | null> {
+    return entryOf(key, await this.#core.read(key, checkOptions(options, "timeout", "signal")));
+  }
+
+  /** getMany returns the entries of those keys that have a value. Up to 1,024 keys and 8 MiB are read as of one moment. */
+  async getMany(keys: Iterable<string> & object, options: CallOptions = {}): Promise<Map<string, Entry>> {
+    if (!isIterable(keys)) throw new CleatError("invalid", "pass the keys as an array");
+    return getMany(this.#core, [...new Set(keys)], checkOptions(options, "timeout", "signal"));
+  }
+
+  /**
+   * getOrSet returns a key's entry. If the key is missing, one caller among all processes computes and stores its value, and the
+   * others wait. The timeout limits that wait, which by default lasts as long as the computation.
+   */
+  async getOrSet(key: string, compute: () => Value | Promise<Value>, options: Expiring = {}): Promise<Entry> {
+    lifetime(checkOptions(options, "ttl", "timeout", "signal"));
+    if (typeof compute !== "function") throw new CleatError("invalid", "the second argument of getOrSet must be a function");
+    return new Filling(this, this.#core, key, compute, options).run();
+  }
+
+  /** ttl returns the milliseconds until a key expires, by the server's clock. That is Infinity without an expiry, and null for a missing key. */
+  async ttl(key: string, options: CallOptions = {}): Promise<number | null> {
     const core = this.#core;
     core.subject(key);
-    checkOptions(options, "timeout", "signal");
-    return entryOf(key, await core.persist(`read ${this.name} > ${key}`, "read", options, (timeout) => core.get(key, core.direct, timeout())));
+    const action = `read the TTL of ${this.name} > ${key}`;
+    return core.persist(action, "read", checkOptions(options, "timeout", "signal"), async (timeout) => {
+      const { header } = await core.get(key, core.direct, timeout(), headersOf({ "Cleat-Expiry": "1" }));
+      if (!header) return null;
+      if (header("Cleat-Expiry") === "never") return Infinity;
+      if (header("Cleat-Remaining")) return Math.round(Number(header("Cleat-Remaining")) * 1000);
+      const leased = !core.mirror && (header(leaseHeader) || header("Cleat-Session"));
+      throw leased ? new Unavailable("the leader has not reported the lease's time") : new CleatError("unsupported", `cannot ${action}: the key is a copy; ask its origin`);
+    });
+  }
+
+  /** history returns the revisions that the bucket keeps of a key, oldest first. */
+  async history(key: string, options: CallOptions = {}): Promise<KeyEvent[]> {
+    const core = this.#core;
+    const latest = (await core.read(key, checkOptions(options, "timeout", "signal"))).revision;
+    const events: KeyEvent[] = [];
+    for (let after = 0; after < latest;) {
+      const entry = await core.persist(`read the history of ${this.name} > ${key}`, "read", options, (timeout) => core.next(key, after, core.direct, timeout()));
+      if (entry.revision === 0) break;
+      events.push(eventOf(key, entry));
+      after = entry.revision;
+    }
+    return events;
   }
 
   /** put stores a value. The key loses a TTL or a lease that is not given again. Unless it is at a given revision, put throws "conflict". */
   async put(key: string, value: Value, options: PutOptions & Conditional = {}): Promise<number> {
     return this.#write("put", key, encode(value), lifetime(checkOptions(options, "ttl", "lease", "revision", "timeout", "signal")), options);
+  }
+
+  /**
+   * putMany stores values, and returns the last revision. Up to 1,000 keys and 15 MiB are stored atomically. If a later batch
+   * fails, the error has `unknown` set.
+   */
+  async putMany(values: Record<string, Value> | Iterable<readonly [string, Value]>, options: PutOptions & CallOptions = {}): Promise<number> {
+    const fields = lifetime(checkOptions(options, "ttl", "lease", "timeout", "signal"));
+    const pairs: unknown[] = isIterable(values) ? [...values] : values && typeof values === "object" ? Object.entries(values) : [values];
+    if (!pairs.every((pair) => Array.isArray(pair) && pair.length === 2)) throw new CleatError("invalid", "pass the values as an object, a Map, or pairs");
+    return putMany(this.#core, new Map(pairs as [string, Value][]), fields, options);
   }
 
   /** create is like put, but throws "conflict" if the key has a value. */
@@ -91,6 +139,11 @@ export class Bucket {
   /** delete deletes a key, which need not exist. Its history stays. */
   async delete(key: string, options: Conditional = {}): Promise<number> {
     return this.#write("delete", key, empty, { "KV-Operation": "DEL" }, checkOptions(options, "revision", "timeout", "signal"));
+  }
+
+  /** deleteMatching deletes the keys that match a filter, and returns their number. It is not atomic, and spares keys that are written meanwhile. */
+  async deleteMatching(filter: string, options: CallOptions = {}): Promise<number> {
+    return deleteMatching(this.#core, checkFilter(filter), checkOptions(options, "timeout", "signal"));
   }
 
   /** purge deletes a key and its history. A ttl also removes the delete marker after that time. */
@@ -123,22 +176,20 @@ export class Bucket {
   }
 
   /**
-   * increment adds to a counter, and returns its new value. A missing key counts as 0. Every increment restarts the key's TTL:
-   * the given one, or else its own. The key keeps its lease. A counter that can exceed 2^53 needs a bigint as its amount.
+   * increment adds to a counter, and returns its new value. A missing key counts as 0. Without keepExpiry, it restarts the key's
+   * TTL: the given one, or else its own. The key keeps its lease. A counter that can exceed 2^53 needs a bigint as its amount.
    */
-  increment(key: string, amount?: number, options?: Expiring): Promise<number>;
-  increment(key: string, amount: bigint, options?: Expiring): Promise<bigint>;
-  async increment(key: string, amount: number | bigint = 1, options: Expiring = {}): Promise<number | bigint> {
-    const core = this.#core;
-    core.subject(key);
-    const { ttl, signal } = checkOptions(options, "ttl", "timeout", "signal");
-    const action = `increment ${this.name} > ${key}`;
-    const body = `{"amount":${int64(amount)}${ttl === undefined ? "" : `,"ttl":${nanos(ttl)}`}}`;
-    const message = { subject: `${core.api}CLEAT.INCR.${this.name}.${key}`, value: encode(body) };
-    const { digits = "0" } = await core.persist(action, "write", options, (timeout) => core.store(action, key, message, timeout(), signal, counted));
-    if (typeof amount === "bigint") return BigInt(digits);
-    if (Number.isSafeInteger(Number(digits))) return Number(digits);
-    throw new CleatError("unknown", `the increment of ${key} was stored, but its result ${digits} exceeds 2^53, so the amount must be a bigint`);
+  increment(key: string, amount?: number, options?: IncrementOptions): Promise<number>;
+  increment(key: string, amount: bigint, options?: IncrementOptions): Promise<bigint>;
+  async increment(key: string, amount: number | bigint = 1, options: IncrementOptions = {}): Promise<number | bigint> {
+    return (await count(this.#core, key, amount, options)).value;
+  }
+
+  /** count is like increment, but also returns the revision and the remaining time. */
+  count(key: string, amount?: number, options?: IncrementOptions): Promise<Count>;
+  count(key: string, amount: bigint, options?: IncrementOptions): Promise<Count<bigint>>;
+  count(key: string, amount: number | bigint = 1, options: IncrementOptions = {}): Promise<Count<number | bigint>> {
+    return count(this.#core, key, amount, options);
   }
 
   /** range yields the keys that match a filter, in byte order. Keys can change between its pages. */
@@ -152,7 +203,9 @@ export class Bucket {
       const request = { after, values: true, limit: 10_000, max_bytes: size };
       const page = await core.persist(action, "read", options, (timeout) => core.call<Page>(action, subject, request, timeout()));
       size = Math.min(Math.max(Math.floor(size * pageTime / Math.max(now() - began, pageTime / 4)), pageBytesMin), pageBytesMax);
-      for (const { key, value, revision } of page.keys ?? []) yield new StoredEntry(key, new Uint8Array(Buffer.from(value ?? "", "base64")), revision);
+      for (const { key, value, revision } of page.keys ?? []) {
+        if (!key.endsWith(claimSuffix)) yield new StoredEntry(key, new Uint8Array(Buffer.from(value ?? "", "base64")), revision);
+      }
       after = page.next ?? "";
     } while (after);
   }
@@ -167,8 +220,13 @@ export class Bucket {
 
   /** view loads the keys that match a filter, and follows them until it is closed. The timeout does not limit a load that makes progress. */
   async view(filter = ">", options: CallOptions = {}): Promise<View> {
-    const { timeout = this.#core.link.timeout, signal } = checkOptions(options, "timeout", "signal");
-    return View.open(this.#core, checkFilter(filter), timeout, signal);
+    return View.open(this.#core, checkFilter(filter), new Deadline(checkOptions(options, "timeout", "signal"), this.#core.timeout));
+  }
+
+  /** watch opens like a view, and yields the current values as puts, unless `initial` is false, and then every change. */
+  async watch(filter = ">", options: CallOptions & { initial?: boolean } = {}): Promise<Watch> {
+    const { initial = true } = checkOptions(options, "initial", "timeout", "signal");
+    return Watch.open(this.#core, checkFilter(filter), initial, new Deadline(options, this.#core.timeout));
   }
 
   /** withLock runs work under a lock, and releases it afterwards. If the lock was lost before the work ended, it throws the loss. */

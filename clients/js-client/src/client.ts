@@ -3,8 +3,10 @@ import type { NatsConnection } from "@nats-io/transport-node";
 import { Bucket } from "./bucket.js";
 import { Core, defaultTimeout } from "./core.js";
 import { Link } from "./link.js";
+import { CleatError } from "./portable/errors.js";
 import { requireMovable } from "./portable/failover.js";
 import { type CallOptions, checkOptions } from "./portable/options.js";
+import { type BucketSettings, settingNames, streamConfig } from "./settings.js";
 import type { Watchdog } from "./watchdog.js";
 
 export interface ClientOptions {
@@ -12,6 +14,13 @@ export interface ClientOptions {
   timeout?: number;
   /** Reconnects when the server is cut off from its cluster. That fails the connection's other pending requests. */
   switchServers?: boolean;
+}
+
+export interface BucketOptions extends BucketSettings, CallOptions {
+  /** Creates the bucket if it is missing. */
+  create?: boolean;
+  /** The JetStream domain of the bucket. By default, it is that of the server. */
+  domain?: string;
 }
 
 /** Client opens buckets. `connect` returns one that fails over. */
@@ -33,11 +42,14 @@ export class Client {
     return this.link.nc;
   }
 
-  /** bucket opens a bucket. `create` creates a missing one that allows TTLs, and never changes an existing one. */
-  async bucket(name: string, options: CallOptions & { create?: boolean; domain?: string } = {}): Promise<Bucket> {
-    const { create = false, domain } = checkOptions(options, "create", "domain", "timeout", "signal");
+  /** bucket opens a bucket. `create` creates a missing one that allows TTLs and has the given settings. It never changes an existing one. */
+  async bucket(name: string, options: BucketOptions = {}): Promise<Bucket> {
+    const { create = false, domain } = checkOptions(options, "create", "domain", ...settingNames, "timeout", "signal");
+    const setting = settingNames.find((given) => options[given] !== undefined);
+    if (setting && !create) throw new CleatError("invalid", `the option ${setting} needs create: true`);
+    const config = create ? streamConfig(name, options) : undefined;
     const core = new Core(this.link, name, domain);
-    await core.persist(`open ${name}`, "open", options, (timeout) => create ? core.loadOrCreate(timeout) : core.load(timeout()));
+    await core.persist(`open ${name}`, "open", options, (timeout) => config ? core.loadOrCreate(config, timeout) : core.load(timeout()));
     return new Bucket(core);
   }
 

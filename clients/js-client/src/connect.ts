@@ -9,10 +9,10 @@ import { isConnected, socketOf, withDialLoop } from "./portable/private.js";
 import { transport } from "./transport.js";
 import { pingInterval, Watchdog } from "./watchdog.js";
 
-const passedOn = ["user", "pass", "token", "authenticator", "tls", "name", "inboxPrefix", "noRandomize", "ignoreClusterUpdates"] as const;
+export const loginOptions = ["user", "pass", "token", "authenticator", "tls", "name", "inboxPrefix", "noRandomize", "ignoreClusterUpdates"] as const;
 
 /** ConnectOptions has the official client's options for logins and TLS. `timeout` limits the first connect, and is the default of each call. */
-export type ConnectOptions = CallOptions & Pick<NodeConnectionOptions, (typeof passedOn)[number]>;
+export type ConnectOptions = CallOptions & Pick<NodeConnectionOptions, (typeof loginOptions)[number]>;
 
 const flushTimeout = 1000;
 
@@ -40,7 +40,7 @@ class OwningClient extends Client {
 
 /** connect connects to one of the servers, given as an array or separated by commas, and fails over from then on. */
 export async function connect(urls: string | readonly string[], options: ConnectOptions = {}): Promise<Client> {
-  const { timeout = defaultTimeout, signal, ...given } = checkOptions(options, ...passedOn, "timeout", "signal");
+  const { timeout = defaultTimeout, signal, ...given } = checkOptions(options, ...loginOptions, "timeout", "signal");
   const servers = parse(urls);
   signal?.throwIfAborted();
   const dialer = new Dialer(given.tls?.handshakeFirst === true);

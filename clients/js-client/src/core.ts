@@ -1,19 +1,19 @@
 // An open bucket's requests, and their retries.
-import type { Msg } from "@nats-io/transport-node";
+import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { Gate } from "./gate.js";
 import type { Link } from "./link.js";
-import { type ApiReply, aRead, aWrite, BucketApi, type Load, type Message, settled } from "./portable/api.js";
-import { nanosPerMs } from "./portable/contender.js";
+import { type ApiReply, aRead, aWrite, BucketApi, type Load, type Message, settled, type Stored } from "./portable/api.js";
 import { CleatError, Unavailable, unlessAborted } from "./portable/errors.js";
 import { type CallOptions, Deadline } from "./portable/options.js";
 
 /** A control request, such as a lease's renewal, is safe to repeat, and waits behind no other request. */
 const loads = {
-  open: { reads: false, writes: false },
-  control: { reads: false, writes: false },
+  open: { reads: 0, writes: false },
+  control: { reads: 0, writes: false },
   read: aRead,
+  readMany: { reads: 8, writes: false },
   write: aWrite,
-  readAndWrite: { reads: true, writes: true },
+  readAndWrite: { reads: 1, writes: true },
 } satisfies Record<string, Load>;
 
 const nameInUse = 10058;
@@ -21,6 +21,9 @@ const nameInUse = 10058;
 // A protocol line has 4,096 bytes, and also holds a prefix, the bucket's name twice, and the inbox.
 export const keyMax = 3072;
 const nameMax = 252;
+
+/** claimSuffix ends the key that marks a running computation of getOrSet. Listings hide it. */
+export const claimSuffix = "._cleat.compute";
 
 export const defaultTimeout = 10_000;
 export const retryPause = 100;
@@ -32,10 +35,10 @@ export const hasCode = (error: unknown, ...codes: CleatError["code"][]): error i
 /** Core is a BucketApi on a Link. It remembers how the bucket is read. */
 export class Core extends BucketApi {
   direct = true;
+  mirror = false;
   protected override verb = "use";
   protected override missing = "missing" as const;
   readonly #gate: Gate;
-  #mirror = false;
   #reloading: Promise<void> | undefined;
 
   constructor(readonly link: Link, name: string, domain: string | undefined) {
@@ -48,41 +51,30 @@ export class Core extends BucketApi {
   }
 
   override subject(key: string): string {
-    if (key?.length > keyMax) throw new CleatError("invalid", `invalid key of ${key.length} characters: the limit is ${keyMax}`);
+    const tooLong = key?.length > keyMax && !(key.endsWith(claimSuffix) && key.length <= keyMax + claimSuffix.length);
+    if (tooLong) throw new CleatError("invalid", `invalid key of ${key.length} characters: the limit is ${keyMax}`);
     return super.subject(key);
   }
 
   requireOrigin(action: string): void {
-    if (this.#mirror) throw new CleatError("unsupported", `cannot ${action}: the bucket is a mirror; open its origin`);
+    if (this.mirror) throw new CleatError("unsupported", `cannot ${action}: the bucket is a mirror; open its origin`);
   }
 
   async load(timeout: number): Promise<void> {
     const { allow_direct: direct = false, mirror } = await this.config(timeout);
     this.direct = direct;
-    this.#mirror = Boolean(mirror);
+    this.mirror = Boolean(mirror);
     // A mirror stores the subjects of its origin, unless it transforms them.
     this.keyPrefix = `$KV.${mirror && !mirror.subject_transforms?.length ? mirror.name.replace(/^KV_/, "") : this.name}.`;
   }
 
-  async loadOrCreate(timeout: () => number): Promise<void> {
+  async loadOrCreate(config: object, timeout: () => number): Promise<void> {
     try {
       return await this.load(timeout());
     } catch (error) {
       if (!hasCode(error, "missing")) throw error;
     }
-    const reply = await this.ask(`STREAM.CREATE.KV_${this.name}`, {
-      name: `KV_${this.name}`,
-      subjects: [`$KV.${this.name}.>`],
-      max_msgs_per_subject: 1,
-      num_replicas: 1, // A cluster takes this for its default.
-      discard: "new",
-      deny_delete: true,
-      allow_direct: true,
-      allow_rollup_hdrs: true,
-      allow_msg_ttl: true,
-      subject_delete_marker_ttl: 1000 * nanosPerMs,
-      metadata: { "cleat.compact_after": "24h" },
-    }, timeout());
+    const reply = await this.ask(`STREAM.CREATE.KV_${this.name}`, config, timeout());
     if (reply.error && reply.error.err_code !== nameInUse) throw this.failure(`create ${this.name}`, reply);
     return this.load(timeout());
   }
@@ -93,7 +85,7 @@ export class Core extends BucketApi {
       deadline.signal?.throwIfAborted();
       return send();
     };
-    return load.reads || load.writes ? this.#gate.pass(load, deadline, sendIfConnected) : sendIfConnected();
+    return load.reads > 0 || load.writes ? this.#gate.pass(load, deadline, sendIfConnected) : sendIfConnected();
   }
 
   /**
@@ -114,6 +106,11 @@ export class Core extends BucketApi {
         if (kind !== "open" && !await deadline.wait(this.reload())) throw deadline.expired(action, error.message);
       }
     }
+  }
+
+  read(key: string, options: CallOptions, fields?: MsgHdrs): Promise<Stored> {
+    this.subject(key);
+    return this.persist(`read ${this.name} > ${key}`, "read", options, (timeout) => this.get(key, this.direct, timeout(), fields));
   }
 
   /** reload looks for the cause of a failure: the bucket may be deleted or edited, or the server cut off. */

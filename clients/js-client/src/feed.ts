@@ -2,11 +2,10 @@
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import { type Core, firstReadTimeout, keyMax } from "./core.js";
 import { tick } from "./link.js";
-import { isMarker } from "./portable/api.js";
+import { stored, type Stored } from "./portable/api.js";
 import { nanosPerMs } from "./portable/contender.js";
-import { now } from "./portable/options.js";
 import { CleatError, Unavailable } from "./portable/errors.js";
-import { type Entry, StoredEntry } from "./portable/values.js";
+import { now } from "./portable/options.js";
 
 interface Start {
   from?: number;
@@ -15,11 +14,13 @@ interface Start {
   uptime: number;
 }
 
-interface Removal {
+/** Removal says that a key has lost its revisions up to `seq` without a marker, when the last revision was `after`. */
+export interface Removal {
   subject: string;
   seq: number;
   after: number;
   single?: boolean;
+  purged?: boolean;
 }
 
 interface FeedEvent {
@@ -31,21 +32,11 @@ interface FeedEvent {
   keys?: Removal[];
 }
 
-/** Position is a point between two transactions, at which a feed can be resumed. */
+/** Position is a point at which a feed can be resumed. */
 export interface Position {
   revision: number;
   start: Start;
   heard: number;
-}
-
-/** Changes has null for a key that is gone. */
-export type Changes = Map<string, Entry | null>;
-
-/** Copy is what a feed keeps current. */
-export interface Copy {
-  keys(): ReadonlyMap<string, Entry>;
-  /** apply takes over the changes. They may replace all keys. */
-  apply(changes: Changes, replace: boolean, revision: number): void;
 }
 
 /** Incomplete means that the keys must be loaded again. After other errors, the feed can be resumed. */
@@ -54,12 +45,6 @@ export class Incomplete extends Unavailable {}
 const heartbeat = 1000;
 const silenceMax = 3000;
 const noFlow = 'the server gets no flow control replies, which need the permission to publish to "$JS.FC.>"';
-
-// Under heavy writes, a feed may never reach the end of the bucket. After behindMin, the view reports that, and reloads if that
-// transfers less. After behindMax, it reloads in any case.
-const behindMin = 2000;
-const behindMax = 10_000;
-const behind = "the changes arrive more slowly than they are written";
 
 // The server checks subject permissions, and the grants of another domain's users, only when a feed starts.
 const renewInterval = 600_000;
@@ -72,34 +57,41 @@ export function checkFilter(filter: string): string {
   return filter;
 }
 
-/** Feed collects changes, and applies them only at points between two transactions. */
-export class Feed {
+/** Feed checks that its deliveries are complete, and passes them to a subclass. */
+export abstract class Feed {
   position: Position | undefined;
   received = 0;
 
+  /** began is the bucket's revision in the first event. */
+  protected began = 0;
+  protected heard = now();
+  /** current is true if the last delivery had nothing pending. */
+  protected current = false;
+
   readonly #disconnects: number;
-  #changes: Changes = new Map();
-  #removals: Removal[] = [];
   #start: Start | undefined;
-  #loading: boolean;
-  #settled = false; // the last delivery had nothing pending
-  #began = 0; // the bucket's revision in the first event
   #last: number;
-  #heard = now();
-  #whole = now(); // the last time that nothing was held back
   #stall = { subject: "", since: 0 }; // the flow control reply that the server awaits
+  #withheld = ""; // a flow control reply that waits for the reader
   #end: ((error?: unknown) => void) | undefined; // undefined once the feed has ended
 
-  constructor(readonly core: Core, readonly resumed: Position | undefined, readonly copy: Copy) {
+  constructor(readonly core: Core, readonly resumed: Position | undefined) {
     this.position = resumed;
-    this.#loading = !resumed;
     this.#last = resumed?.revision ?? 0;
     this.#disconnects = core.link.disconnects;
   }
 
   /** obstacle returns why the keys may not be current. */
   obstacle(): string | undefined {
-    return this.#interruption() ?? (!this.#settled && this.#heard - this.#whole > behindMin ? behind : undefined);
+    return this.#interruption();
+  }
+
+  /** proceed lets the server continue, if the reader has room again. */
+  proceed(): void {
+    const { link } = this.core;
+    if (!this.#withheld || this.full || !link.connected) return;
+    link.publish(this.#withheld);
+    this.#withheld = "";
   }
 
   stop(): void {
@@ -107,7 +99,7 @@ export class Feed {
   }
 
   /** follow receives until the feed fails, is stopped, or is due for renewal. */
-  async follow(filter: string): Promise<void> {
+  async follow(verb: string, filter: string): Promise<void> {
     const { core, resumed } = this;
     const [name, inbox, stream, subject] = [crypto.randomUUID(), core.link.newInbox(), `KV_${core.name}`, core.keyPrefix + filter];
     const config = {
@@ -120,14 +112,14 @@ export class Feed {
     const timer = setInterval(() => {
       const interruption = this.#interruption();
       if (interruption) this.#end?.(new Unavailable(interruption));
-      else if (this.#settled && now() > renewal) this.stop();
+      else if (this.current && now() > renewal) this.stop();
     }, 2 * tick);
     const error = await new Promise((resolve) => {
       this.#end = (cause) => {
         this.#end = undefined;
         resolve(cause);
       };
-      core.call(`view ${core.name} > ${filter}`, `CONSUMER.CREATE.${stream}.${name}.${subject}`, { stream_name: stream, config }, firstReadTimeout)
+      core.call(`${verb} ${core.name} > ${filter}`, `CONSUMER.CREATE.${stream}.${name}.${subject}`, { stream_name: stream, config }, firstReadTimeout)
         .catch((cause: unknown) => this.#end?.(cause));
     });
     clearInterval(timer);
@@ -135,18 +127,37 @@ export class Feed {
     if (error) throw error;
   }
 
+  /** full is true while the reader cannot take more. */
+  protected get full(): boolean {
+    return false;
+  }
+
+  /** delivered is called first for every message, also for a heartbeat. */
+  protected delivered(): void {}
+  /** started is called when the server has confirmed the feed. */
+  protected started(): void {}
+  protected abstract changed(key: string, entry: Stored, pending: number): void;
+  protected abstract removed(removals: Removal[]): void;
+  /** settled is called when everything up to the revision has arrived. */
+  protected abstract settled(revision: number): void;
+
+  /** advance makes the next feed resume after a revision. */
+  protected advance(revision: number): void {
+    this.position = this.#start && { revision, start: this.#start, heard: this.heard };
+  }
+
   #interruption(): string | undefined {
     const { link } = this.core;
     if (!link.connected || link.disconnects !== this.#disconnects) return "the connection was lost";
-    return link.overdue(this.#heard + silenceMax) ? "the server is silent" : undefined;
+    return link.overdue(this.heard + silenceMax) ? "the server is silent" : undefined;
   }
 
   #receive(denial: Error | null, message: Msg): void {
     if (!this.#end) return;
-    this.#heard = now();
-    if (this.#settled) this.#whole = this.#heard;
+    this.heard = now();
+    this.delivered();
     try {
-      if (denial) throw new CleatError("refused", `cannot view ${this.core.name}: ${denial.message}`, { cause: denial });
+      if (denial) throw new CleatError("refused", `cannot follow ${this.core.name}: ${denial.message}`, { cause: denial });
       const { headers, reply } = message;
       if (reply?.startsWith("$JS.ACK.")) this.#change(message, reply, headers);
       else if (headers?.code !== 100) throw new Incomplete(headers?.description || "the server has ended the feed");
@@ -164,44 +175,36 @@ export class Feed {
     const pending = Number(tokens[first + 3]);
     this.#count(Number(tokens[first + 1]));
     if (!this.#start) throw new Incomplete("the server has not confirmed the feed");
-    if (this.#loading) {
-      // The load is complete, although more is pending.
-      if (revision > this.#began) this.#commit(this.#removals.filter(({ after }) => after <= this.#began), this.#began);
-    } else if (pending > 0) {
-      const lag = this.#heard - this.#whole;
-      if (lag > behindMax || (lag > behindMin && pending > this.copy.keys().size)) throw new Incomplete(behind);
-    }
-    const key = message.subject.slice(this.core.keyPrefix.length);
-    // The data is a slice of the socket's buffer, which it would keep alive.
-    this.#changes.set(key, headers && isMarker((name) => headers.get(name)) ? null : new StoredEntry(key, new Uint8Array(message.data), revision));
+    const entry = stored(revision, (name) => headers?.get(name) ?? "", message.data);
+    this.changed(message.subject.slice(this.core.keyPrefix.length), entry, pending);
     this.#last = revision;
-    this.#settled = pending === 0;
-    if (this.#settled) this.#settle(this.#start);
+    this.#settle(pending === 0);
   }
 
   #event(event: FeedEvent): void {
     this.#count(event.consumer_seq);
-    if (this.received === 1) [this.#start, this.#began] = [event.start, event.revision];
-    if (!this.#start || event.incomplete || (this.received === 1 && !this.#continues(this.#start))) throw new Incomplete("changes may be missing");
-    for (const removal of event.keys ?? []) this.#removals.push(removal);
-    this.#settled = event.current === true;
-    if (!this.#settled) return;
-    this.#last = Math.max(this.#last, event.revision);
-    this.#settle(this.#start);
+    const first = this.received === 1;
+    if (first) [this.#start, this.began] = [event.start, event.revision];
+    if (!this.#start || event.incomplete || (first && !this.#continues(this.#start))) throw new Incomplete("changes may be missing");
+    if (first) this.started();
+    this.removed(event.keys ?? []);
+    if (event.current) this.#last = Math.max(this.#last, event.revision);
+    this.#settle(event.current === true);
   }
 
   #heartbeat(reply: string | undefined, headers: MsgHdrs): void {
     if (Number(headers.get("Nats-Last-Consumer") || this.received) !== this.received) throw new Unavailable("a message was lost");
     const stalled = headers.get("Nats-Consumer-Stalled");
     // A feed whose replies never arrive gets only heartbeats. A new feed continues where it has stopped.
-    if (stalled !== this.#stall.subject) this.#stall = { subject: stalled, since: this.#heard };
+    if (stalled !== this.#stall.subject || this.#withheld) this.#stall = { subject: stalled, since: this.heard };
     else if (stalled && this.core.link.overdue(this.#stall.since + silenceMax)) throw new Unavailable(noFlow);
     const flow = reply || stalled;
     if (flow) {
-      this.core.link.publish(flow);
-    } else if (this.#settled && this.#start) {
+      this.#withheld = flow;
+      this.proceed();
+    } else if (this.current) {
       this.#last = Math.max(this.#last, Number(headers.get("Nats-Last-Stream")));
-      this.position = { revision: this.#last, start: this.#start, heard: this.#heard };
+      this.advance(this.#last);
     }
   }
 
@@ -214,27 +217,13 @@ export class Feed {
   #continues({ from, epoch, scope, uptime }: Start): boolean {
     if (!this.resumed) return true;
     const { revision, start, heard } = this.resumed;
-    return from === revision + 1 && epoch === start.epoch && scope === start.scope && this.#began >= revision && uptime / nanosPerMs > now() - heard;
+    return from === revision + 1 && epoch === start.epoch && scope === start.scope && this.began >= revision && uptime / nanosPerMs > now() - heard;
   }
 
-  #settle(start: Start): void {
-    this.#commit(this.#removals, this.#last);
-    this.#removals = [];
-    this.position = { revision: this.#last, start, heard: this.#heard };
-  }
-
-  #commit(removals: Removal[], revision: number): void {
-    const changes = this.#changes;
-    for (const { subject, seq, single } of removals) { // A removal can overtake the revision that it removes.
-      const key = subject.slice(this.core.keyPrefix.length);
-      const entry = changes.has(key) || this.#loading ? changes.get(key) : this.copy.keys().get(key);
-      if (entry && entry.revision > seq) continue;
-      if (single) throw new Incomplete("an older value may be current again");
-      changes.set(key, null);
-    }
-    this.copy.apply(changes, this.#loading, revision);
-    this.#changes = new Map();
-    this.#loading = false;
-    this.#whole = this.#heard;
+  #settle(current: boolean): void {
+    this.current = current;
+    if (!current) return;
+    this.settled(this.#last);
+    this.advance(this.#last);
   }
 }

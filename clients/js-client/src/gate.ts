@@ -82,28 +82,28 @@ export class Gate {
       return result;
     } finally {
       this.#count(load, -1);
-      if (load.reads) this.#resize(answered);
+      if (load.reads > 0) this.#resize(load, answered);
       this.advance();
     }
   }
 
-  #resize(answered: boolean): void {
+  #resize({ reads }: Load, answered: boolean): void {
     const small = answered && this.link.largeReplies === this.#largeReplies;
     this.#largeReplies = this.link.largeReplies;
     const burstContinues = this.#reads > 0 || this.#first !== undefined; // The next burst may have larger values.
     if (!small || !burstContinues) this.#extraReads = 0;
-    else if (this.#first) this.#extraReads++;
+    else if (this.#first) this.#extraReads += reads;
   }
 
   #fits({ reads, writes }: Load): boolean {
     if (!this.link.connected) return this.link.isClosed(); // The request reports a closed connection.
-    const safeReads = Math.max(replyBytesMax / (this.link.info?.max_payload ?? replyBytesMax), 1);
-    const readFits = !reads || this.#reads < Math.min(safeReads + this.#extraReads, readsMax);
+    const safeReads = replyBytesMax / (this.link.info?.max_payload ?? replyBytesMax);
+    const readFits = reads === 0 || this.#reads === 0 || this.#reads + reads <= Math.min(safeReads + this.#extraReads, readsMax);
     return readFits && (!writes || this.#writes < writesMax);
   }
 
   #count({ reads, writes }: Load, change: number): void {
-    if (reads) this.#reads += change;
+    this.#reads += reads * change;
     if (writes) this.#writes += change;
   }
 }

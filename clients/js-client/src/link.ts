@@ -30,12 +30,16 @@ const smallReplyMax = 16 << 10;
 interface LinkRequestOptions extends RequestOptions {
   /** The request is a write, so it awaits a late reply after the server has closed the connection. */
   once?: boolean;
+  /** Collects the messages of a reply that ends with a status. Each restarts the timeout. */
+  series?: Msg[];
 }
 
 interface Pending {
   subject: string;
   deadline: number;
-  once: boolean;
+  options: LinkRequestOptions;
+  /** bytes counts the reply so far. */
+  bytes: number;
   /** orphaned is true if the request's connection is lost. */
   orphaned: boolean;
   resolve(reply: Msg): void;
@@ -146,7 +150,7 @@ export class Link implements Connection {
       this.#subscription ??= this.nc.subscribe(`${this.#inbox}.*`, { callback: (error, reply) => this.#receive(error, reply) });
       const reply = `${this.#inbox}.${this.#id++}`;
       this.publish(subject, payload, { reply, headers: options.headers });
-      this.#pending.set(reply, { subject, deadline, once: options.once ?? false, orphaned: false, resolve, reject });
+      this.#pending.set(reply, { subject, deadline, options, bytes: 0, orphaned: false, resolve, reject });
     });
     return this.connected ? send() : this.ready(options.timeout).then(send);
   }
@@ -172,9 +176,15 @@ export class Link implements Connection {
       return;
     }
     const pending = this.#pending.get(reply.subject);
-    this.#pending.delete(reply.subject);
-    if (reply.data.length > smallReplyMax) this.largeReplies++;
     if (!pending) return;
+    pending.bytes += reply.data.length;
+    if (pending.bytes > smallReplyMax) this.largeReplies++;
+    if (pending.options.series && !reply.headers?.code) {
+      pending.options.series.push(reply);
+      pending.deadline = now() + pending.options.timeout;
+      return;
+    }
+    this.#pending.delete(reply.subject);
     if (reply.data.length === 0 && reply.headers?.code === 503) pending.reject(new RequestError("no responders", { cause: new NoRespondersError(pending.subject) }));
     else pending.resolve(reply);
   }
@@ -201,7 +211,7 @@ export class Link implements Connection {
 
   #disconnected(): void {
     this.disconnects++;
-    this.#fail(({ once }) => this.left || !once, new Error("the connection was lost"));
+    this.#fail(({ options }) => this.left || !options.once, new Error("the connection was lost"));
     for (const pending of this.#pending.values()) {
       pending.orphaned = true;
       pending.deadline = Math.min(pending.deadline, now() + lateReplyWait);

@@ -1,54 +1,107 @@
 // Views: local copies of the keys that match a filter.
-import { setTimeout as sleep } from "node:timers/promises";
-import { type Core, retryPause } from "./core.js";
-import { type Changes, Feed, Incomplete, type Position } from "./feed.js";
-import { CleatError, messageOf, Unavailable } from "./portable/errors.js";
-import { checkOptions, now } from "./portable/options.js";
-import type { Entry } from "./portable/values.js";
+import { claimSuffix, type Core } from "./core.js";
+import { Feed, Incomplete, type Position, type Removal } from "./feed.js";
+import { Follower } from "./follower.js";
+import type { Stored } from "./portable/api.js";
+import type { CleatError } from "./portable/errors.js";
+import { checkOptions, type Deadline, now } from "./portable/options.js";
+import { type Entry, entryOf } from "./portable/values.js";
 
 /** Snapshot has the entries of a view at one revision, in no particular order. It never changes. */
 export type Snapshot = ReadonlyMap<string, Entry>;
 
-const refusalPause = 1000;
+/** Changes has null for a key that is gone. */
+type Changes = Map<string, Entry | null>;
+
+/** Copy is what a CopyFeed keeps current. */
+interface Copy {
+  keys(): ReadonlyMap<string, Entry>;
+  /** apply takes over the changes. They may replace all keys. */
+  apply(changes: Changes, replace: boolean, revision: number): void;
+}
+
+// Under heavy writes, a feed may never reach the end of the bucket. After behindMin, the view reports that, and reloads if that
+// transfers less. After behindMax, it reloads in any case.
+const behindMin = 2000;
+const behindMax = 10_000;
+const behind = "the changes arrive more slowly than they are written";
+
+/** CopyFeed collects changes, and applies them only at points between two transactions. */
+class CopyFeed extends Feed {
+  #changes: Changes = new Map();
+  #removals: Removal[] = [];
+  #loading: boolean;
+  #whole = now(); // the last time that nothing was held back
+
+  constructor(core: Core, resumed: Position | undefined, readonly copy: Copy) {
+    super(core, resumed);
+    this.#loading = !resumed;
+  }
+
+  override obstacle(): string | undefined {
+    return super.obstacle() ?? (!this.current && this.heard - this.#whole > behindMin ? behind : undefined);
+  }
+
+  protected override delivered(): void {
+    if (this.current) this.#whole = this.heard;
+  }
+
+  protected override changed(key: string, entry: Stored, pending: number): void {
+    if (this.#loading) {
+      // The load is complete, although more is pending.
+      if (entry.revision > this.began) this.#commit(this.#removals.filter(({ after }) => after <= this.began), this.began);
+    } else if (pending > 0) {
+      const lag = this.heard - this.#whole;
+      if (lag > behindMax || (lag > behindMin && pending > this.copy.keys().size)) throw new Incomplete(behind);
+    }
+    if (!key.endsWith(claimSuffix)) this.#changes.set(key, entryOf(key, entry));
+  }
+
+  protected override removed(removals: Removal[]): void {
+    for (const removal of removals) {
+      if (!removal.subject.endsWith(claimSuffix)) this.#removals.push(removal);
+    }
+  }
+
+  protected override settled(revision: number): void {
+    this.#commit(this.#removals, revision);
+    this.#removals = [];
+  }
+
+  #commit(removals: Removal[], revision: number): void {
+    const changes = this.#changes;
+    for (const { subject, seq, single } of removals) { // A removal can overtake the revision that it removes.
+      const key = subject.slice(this.core.keyPrefix.length);
+      const entry = changes.has(key) || this.#loading ? changes.get(key) : this.copy.keys().get(key);
+      if (entry && entry.revision > seq) continue;
+      if (single) throw new Incomplete("an older value may be current again");
+      changes.set(key, null);
+    }
+    this.copy.apply(changes, this.#loading, revision);
+    this.#changes = new Map();
+    this.#loading = false;
+    this.#whole = this.heard;
+  }
+}
 
 /** View is a copy that follows the bucket, and never shows part of a transaction. It keeps its values during an outage. */
 export class View {
-  readonly #core: Core;
-  readonly #name: string;
-  readonly #waiters = new Set<() => void>();
+  readonly #follower: Follower;
   #keys = new Map<string, Entry>();
   #shared = false; // a snapshot has #keys, so the next change copies them
   #revision = 0;
   #version = 0; // counts the loads and changes
-  #feed: Feed | undefined;
-  #error: CleatError | null;
-  #closed = false;
 
   private constructor(core: Core, filter: string) {
-    this.#core = core;
-    this.#name = `${core.name} > ${filter}`;
-    this.#error = this.#notCurrent("it is loading");
-    void this.#run(filter);
+    const copy: Copy = { keys: () => this.#keys, apply: (...change) => this.#apply(...change) };
+    this.#follower = new Follower(core, "view", filter, (resumed) => new CopyFeed(core, resumed, copy));
   }
 
   /** @internal */
-  static async open(core: Core, filter: string, timeout: number, signal: AbortSignal | undefined): Promise<View> {
+  static async open(core: Core, filter: string, deadline: Deadline): Promise<View> {
     const view = new View(core, filter);
-    try {
-      for (let end = now() + timeout, received = 1; view.#version === 0;) {
-        signal?.throwIfAborted();
-        if (view.#error && view.#error.code !== "timeout") throw view.#error;
-        if (view.#feed && view.#feed.received > received) [end, received] = [now() + timeout, view.#feed.received];
-        if (core.link.overdue(end)) throw new CleatError("timeout", `cannot load a view within ${timeout} ms: ${view.#error?.message}`);
-        const timer = setTimeout(() => view.#wake(), retryPause);
-        await view.#changed(signal);
-        clearTimeout(timer);
-      }
-      return view;
-    } catch (error) {
-      await view.close();
-      throw error;
-    }
+    await view.#follower.open(deadline, () => view.#version > 0);
+    return view;
   }
 
   /** revision is the revision of the bucket that the view shows. */
@@ -58,8 +111,7 @@ export class View {
 
   /** error says why the view is not current, or is null. A current view still trails the bucket by the time of a delivery. */
   get error(): CleatError | null {
-    const obstacle = this.#error ? undefined : this.#feed?.obstacle();
-    return obstacle ? this.#notCurrent(obstacle) : this.#error;
+    return this.#follower.error;
   }
 
   /** get returns a key's entry, or null, without a request. Do not change its bytes. */
@@ -81,10 +133,10 @@ export class View {
       if (shown !== this.#version) {
         shown = this.#version;
         yield this.snapshot();
-      } else if (this.#closed) {
+      } else if (this.#follower.closed) {
         return;
       } else {
-        await this.#changed(signal);
+        await this.#follower.changed(signal);
       }
     }
   }
@@ -95,7 +147,7 @@ export class View {
 
   /** close stops following the bucket. The last values stay readable. */
   close(): Promise<void> {
-    this.#stop("it was closed");
+    this.#follower.stop("it was closed");
     return Promise.resolve();
   }
 
@@ -103,35 +155,10 @@ export class View {
     return this.close();
   }
 
-  async #run(filter: string): Promise<void> {
-    const core = this.#core;
-    let position: Position | undefined;
-    while (!this.#closed && !core.link.isClosed()) {
-      let feed: Feed | undefined;
-      try {
-        if (this.#error && this.#feed) await core.reload();
-        await core.link.ready(0);
-        if (this.#closed) return;
-        feed = new Feed(core, position, { keys: () => this.#keys, apply: (...change) => this.#apply(...change) });
-        this.#feed = feed;
-        await feed.follow(filter);
-        position = feed.position;
-      } catch (error) {
-        if (this.#closed) return;
-        const temporary = error instanceof Unavailable;
-        const pause = temporary || position ? retryPause : refusalPause; // A load may succeed where a resume was refused.
-        this.#error = error instanceof CleatError ? error : this.#notCurrent(messageOf(error));
-        position = temporary && !(error instanceof Incomplete) ? feed?.position ?? position : undefined;
-        await sleep(pause);
-      }
-    }
-    this.#stop("the connection is closed");
-  }
-
   /** apply never awaits, so nothing sees a part of it. */
   #apply(changes: Changes, replace: boolean, revision: number): void {
     this.#revision = revision;
-    this.#error = null;
+    this.#follower.caughtUp();
     if (changes.size === 0 && !replace) return;
     const keys = replace ? changes as Map<string, Entry> : this.#shared ? new Map(this.#keys) : this.#keys;
     for (const [key, entry] of changes) {
@@ -141,35 +168,6 @@ export class View {
     this.#keys = keys;
     this.#shared = false;
     this.#version++;
-    this.#wake();
-  }
-
-  #stop(cause: string): void {
-    if (this.#closed) return;
-    this.#closed = true;
-    this.#error = new CleatError("refused", `the view of ${this.#name} has ended: ${cause}`);
-    this.#feed?.stop();
-    this.#wake();
-  }
-
-  /** changed waits for the next call of wake, or for the signal. */
-  #changed(signal: AbortSignal | undefined): Promise<void> {
-    return new Promise((resolve) => {
-      const done = () => {
-        this.#waiters.delete(done);
-        signal?.removeEventListener("abort", done);
-        resolve();
-      };
-      this.#waiters.add(done);
-      signal?.addEventListener("abort", done);
-    });
-  }
-
-  #wake(): void {
-    for (const waiter of this.#waiters) waiter();
-  }
-
-  #notCurrent(cause: string): CleatError {
-    return new CleatError("timeout", `the view of ${this.#name} is not current: ${cause}`);
+    this.#follower.wake();
   }
 }

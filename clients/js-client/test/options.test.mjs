@@ -13,16 +13,26 @@ const adding = (key) => (tx) => tx.add(key);
 /** calls returns each call with its documented options. A call takes its options and a key that has the value 1. */
 function calls({ opened, nc, b, held }) {
   const holding = ["ttl", "value", ...limits];
+  const counting = ["ttl", "keepExpiry", "mustExist", ...limits];
+  const without = (key) => key === "missing" ? Promise.resolve() : b.delete(key);
   const own = ["domain", "switchServers"];
   return {
-    "bucket": [["create", "domain", ...limits], (o) => opened.bucket(b.name, o)],
+    "bucket": [["create", "domain", ...limits], (o) => opened.bucket(b.name, o)], // calls.test.mjs has the settings.
     "get": [limits, (o, k) => b.get(k, o)],
+    "getMany": [limits, (o, k) => b.getMany([k], o)],
+    "getOrSet": [["ttl", ...limits], (o, k) => without(k).then(() => b.getOrSet(k, () => "2", o))],
+    "ttl": [limits, (o, k) => b.ttl(k, o)],
+    "history": [limits, (o, k) => b.history(k, o)],
+    "putMany": [["ttl", "lease", ...limits], (o, k) => b.putMany({ [k]: "2" }, o)],
+    "deleteMatching": [limits, (o, k) => b.deleteMatching(k, o)],
+    "watch": [["initial", ...limits], (o, k) => b.watch(k, o)],
+    "count": [counting, (o, k) => b.count(k, 1, o)],
     "put": [["ttl", "lease", "revision", ...limits], (o, k) => b.put(k, "2", o)],
-    "create": [["ttl", "lease", ...limits], (o, k) => b.delete(k, { timeout: 100 }).catch(() => {}).then(() => b.create(k, "2", o))],
+    "create": [["ttl", "lease", ...limits], (o, k) => without(k).then(() => b.create(k, "2", o))],
     "delete": [["revision", ...limits], (o, k) => b.delete(k, o)],
     "purge": [["ttl", "revision", ...limits], (o, k) => b.purge(k, o)],
     "touch": [["ttl", ...limits], (o, k) => b.touch(k, o)],
-    "increment": [["ttl", ...limits], (o, k) => b.increment(k, 1, o)],
+    "increment": [counting, (o, k) => b.increment(k, 1, o)],
     "range": [["after", ...limits], (o, k) => collect(b.range(k, o))],
     "update": [limits, (o, k) => b.update(adding(k), o)],
     "tx.get": [[], (o, k) => b.update((tx) => tx.get(k, o))],
@@ -91,6 +101,16 @@ it("applies each documented option, and refuses all others", async (t) => {
     domain: (call) => call({ domain: "hub" }).then(() => assert.ok(wasSent("$JS.hub.API."))),
     signal: (call) => call({ signal: AbortSignal.abort() }).then(
       (result) => assert.ok(result?.done), (error) => assert.equal(error.name, "AbortError")),
+    async keepExpiry(call, k) {
+      await call({ keepExpiry: true, ttl: long });
+      assert.equal(await b.ttl(k), Infinity);
+    },
+    mustExist: (call, k) => b.delete(k).then(() => reject({ code: "conflict" }, call({ mustExist: true }))),
+    async initial(call, k) {
+      const events = (await call({ initial: false })).events();
+      await b.put(k, "later");
+      assert.equal((await events.next()).value.string(), "later");
+    },
     // Other tests observe these.
     create: (call) => call({ create: true }),
     switchServers: (call) => call({ switchServers: true }),
@@ -102,7 +122,7 @@ it("applies each documented option, and refuses all others", async (t) => {
       for (const option of [...Object.keys(effects), "tll"]) {
         const key = `${index}.${option}`;
         if (!documented.includes(option)) {
-          await reject({ code: "invalid", message: /unknown option/ }, call({ [option]: 1000 }, key));
+          await reject({ code: "invalid", message: /unknown option|needs create/ }, call({ [option]: 1000 }, key));
           continue;
         }
         await reject({ code: "invalid" }, call({ [option]: () => {} }, key));
@@ -126,7 +146,7 @@ it("obeys each timeout and signal, on a hung server and without one", async (t) 
     fail();
     await sleep(100);
     const outcomes = limited.flatMap(([name, [, call]]) => [{ timeout: 300 }, { signal: AbortSignal.timeout(300) }].map(async (options) => {
-      const outcome = call(options, "k").then(() => "success", (error) => error.unknown ? "unknown" : error.name === "TimeoutError" ? "timeout" : error.code);
+      const outcome = call(options, "missing").then(() => "success", (error) => error.unknown ? "unknown" : error.name === "TimeoutError" ? "timeout" : error.code);
       // The requests of a call that ignores its limit wait for three seconds or more.
       assert.match(await Promise.race([outcome, sleep(2300, "pending")]), fail === relay.hang ? /timeout|unknown/ : /timeout/, name);
     }));
@@ -145,9 +165,4 @@ it("tells a lost lock from a conflict of a fenced put", async (t) => {
   const revision = await held.put("k", "1");
   await b.delete("lock");
   await reject({ code: "lost" }, held.put("k", "2", { revision }));
-});
-
-it("creates a bucket that removes its delete markers", async (t) => {
-  const { b, api } = await fresh(t);
-  assert.ok((await api(`STREAM.INFO.KV_${b.name}`)).config.metadata["cleat.compact_after"]);
 });

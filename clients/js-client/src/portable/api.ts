@@ -32,6 +32,8 @@ export interface Stored {
   revision: number;
   value: Uint8Array | null;
   header?: (name: string) => string;
+  /** expired is true for the marker of a key whose TTL or lease has run out. */
+  expired?: boolean;
 }
 
 /** Found is the reply to a get or a touch. */
@@ -55,14 +57,14 @@ export interface Message {
   headers?: MsgHdrs;
 }
 
-/** Load says what a request occupies: `reads` if its reply may have a value, and `writes` if it is sent only once. */
+/** Load says what a request occupies: `reads` counts the values of the largest size that its reply may have, and `writes` is true if it is sent once. */
 export interface Load {
-  reads: boolean;
+  reads: number;
   writes: boolean;
 }
 
-export const aRead: Load = { reads: true, writes: false };
-export const aWrite: Load = { reads: false, writes: true };
+export const aRead: Load = { reads: 1, writes: false };
+export const aWrite: Load = { reads: 0, writes: true };
 
 /** Reading says how a bucket is read. */
 export interface Reading {
@@ -87,7 +89,7 @@ interface MessageReply extends ApiReply {
 }
 
 const noLeader = 10008;
-const noMessage = 10037;
+export const noMessage = 10037;
 const noBucket = 10059;
 export const wrongRevision = 10071;
 const ttlDisabled = 10166;
@@ -148,7 +150,7 @@ export function directReply(message: Msg): Found {
   return { error: { code, err_code: code === 404 ? noMessage : code === 503 ? noLeader : 0, description: description || message.string() } };
 }
 
-export function isMarker(header: (name: string) => string): boolean {
+function isMarker(header: (name: string) => string): boolean {
   return ["DEL", "PURGE", "MaxAge", "Purge", "Remove"].includes(header("KV-Operation") || header("Nats-Marker-Reason"));
 }
 
@@ -170,7 +172,7 @@ export class BucketApi {
   protected verb = "update";
   /** missing is the code for a bucket that does not exist. */
   protected missing: ErrorCode = "refused";
-  #payloadMax: number;
+  payloadMax: number;
 
   constructor(readonly nc: Connection, readonly name: string, { domain, switchServers = false }: BucketOptions) {
     if (typeof name !== "string" || !/^[-\w]+$/.test(name)) throw new CleatError("invalid", `invalid bucket ${JSON.stringify(name)}`);
@@ -178,7 +180,7 @@ export class BucketApi {
     if (switchServers) requireMovable(nc);
     void dropStaleSockets(nc);
     this.switchServers = switchServers;
-    this.#payloadMax = nc.info?.max_payload ?? Infinity;
+    this.payloadMax = nc.info?.max_payload ?? Infinity;
     this.api = domain ? `$JS.${domain}.API.` : "$JS.API.";
     this.writePrefix = domain ? this.api : "";
     this.keyPrefix = `$KV.${name}.`;
@@ -187,7 +189,7 @@ export class BucketApi {
   /** subject returns the subject of a key. It refuses names that would change the meaning of a subject. */
   subject(key: string): string {
     if (typeof key !== "string" || !/^[-/=\w]+(\.[-/=\w]+)*$/.test(key)) {
-      throw new CleatError("invalid", `invalid key ${JSON.stringify(key)}: use letters, digits and -/=_, with dots between tokens`);
+      throw new CleatError("invalid", `invalid key ${JSON.stringify(key)}: use letters, digits and -/=_, with dots between tokens; key() encodes any other text`);
     }
     return this.keyPrefix + key;
   }
@@ -214,7 +216,7 @@ export class BucketApi {
   /** request sends a request that is safe to repeat. */
   async request(subject: string, body: string, timeout: number, fields?: MsgHdrs): Promise<Msg> {
     const reply = await this.nc.request(subject, body, { headers: fields, timeout });
-    this.#payloadMax = this.nc.info?.max_payload ?? this.#payloadMax; // A connection forgets it while it reconnects.
+    this.payloadMax = this.nc.info?.max_payload ?? this.payloadMax; // A connection forgets it while it reconnects.
     if (this.switchServers) await leaveIfCutOff(this.nc, reply);
     return reply;
   }
@@ -235,14 +237,23 @@ export class BucketApi {
   }
 
   /** ask sends an API request that is safe to repeat. An error in the reply is not temporary. */
-  async ask<R extends ApiReply>(subject: string, request: object | undefined, timeout: number): Promise<R> {
-    return settled((await this.repeatable(this.api + subject, request ? JSON.stringify(request) : "", timeout)).json<R>());
+  async ask<R extends ApiReply>(subject: string, request: object | undefined, timeout: number, fields?: MsgHdrs): Promise<R> {
+    return settled((await this.repeatable(this.api + subject, request ? JSON.stringify(request) : "", timeout, fields)).json<R>());
   }
 
-  async get(key: string, direct: boolean, timeout: number): Promise<Stored> {
+  async get(key: string, direct: boolean, timeout: number, fields?: MsgHdrs): Promise<Stored> {
     const found = direct
-      ? directReply(await this.repeatable(`${this.api}DIRECT.GET.KV_${this.name}.${this.subject(key)}`, "", timeout))
-      : await this.#getStored(key, timeout);
+      ? directReply(await this.repeatable(`${this.api}DIRECT.GET.KV_${this.name}.${this.subject(key)}`, "", timeout, fields))
+      : await this.#getStored({ last_by_subj: this.subject(key) }, timeout, fields);
+    return this.entry(found, "read", key);
+  }
+
+  /** next returns a key's oldest entry after a revision. */
+  async next(key: string, after: number, direct: boolean, timeout: number): Promise<Stored> {
+    const request = { seq: after + 1, next_by_subj: this.subject(key) };
+    const found = direct
+      ? directReply(await this.repeatable(`${this.api}DIRECT.GET.KV_${this.name}`, JSON.stringify(request), timeout))
+      : await this.#getStored(request, timeout);
     return this.entry(found, "read", key);
   }
 
@@ -252,8 +263,8 @@ export class BucketApi {
     throw this.failure(`${verb} ${this.name} > ${key}`, found);
   }
 
-  async #getStored(key: string, timeout: number): Promise<Found> {
-    const reply = await this.ask<MessageReply>(`STREAM.MSG.GET.KV_${this.name}`, { last_by_subj: this.subject(key) }, timeout);
+  async #getStored(request: object, timeout: number, fields?: MsgHdrs): Promise<Found> {
+    const reply = await this.ask<MessageReply>(`STREAM.MSG.GET.KV_${this.name}`, request, timeout, fields);
     if (reply.error) return reply;
     const { seq, hdrs, data } = reply.message;
     const lines = atob(hdrs ?? "").split("\r\n");
@@ -268,7 +279,7 @@ export class BucketApi {
   }
 
   /** commit sends an atomic batch once, like write. */
-  async commit(steps: Step[], timeout: number, signal: AbortSignal): Promise<Ack> {
+  async commit(steps: Step[], timeout: number, signal: AbortSignal | undefined): Promise<Ack> {
     // A check is published to a key that the batch writes, because the user may only be allowed to read its own.
     const carrier = steps.find(({ operation }) => operation === "put" || operation === "delete")?.key;
     const batch = crypto.randomUUID();
@@ -285,8 +296,8 @@ export class BucketApi {
   async write<R>(messages: Message[], timeout: number, key: string, signal: AbortSignal | undefined, decode: (reply: Msg) => R): Promise<R | Ack> {
     const last = messages.at(-1)!;
     // Headers count toward the limit. They are ASCII, so each character is a byte.
-    if (messages.some((message) => message.value.length + String(message.headers ?? "").length > this.#payloadMax)) {
-      return notStored(`a value exceeds the server's max_payload of ${this.#payloadMax} bytes, which includes its headers`);
+    if (messages.some((message) => message.value.length + String(message.headers ?? "").length > this.payloadMax)) {
+      return notStored(`a value exceeds the server's max_payload of ${this.payloadMax} bytes, which includes its headers`);
     }
     if (this.nc.isClosed() || this.nc.isDraining()) return notStored("the connection is closed");
     const send = async (): Promise<R | Ack> => {
@@ -330,13 +341,20 @@ export class BucketApi {
     try {
       return await this.request(subject, body, timeout, fields);
     } catch (error) {
-      const refusal = this.refusal(error);
-      if (refusal) throw new CleatError("refused", `cannot ${this.verb} ${this.name}: ${refusal}`, { cause: error });
-      throw new Unavailable(`the server has not answered (${String(error)})`);
+      throw this.unanswered(error);
     }
+  }
+
+  /** unanswered returns the error for a failed request that is safe to repeat. */
+  unanswered(cause: unknown): Error {
+    const refusal = this.refusal(cause);
+    if (refusal) return new CleatError("refused", `cannot ${this.verb} ${this.name}: ${refusal}`, { cause });
+    return new Unavailable(`the server has not answered (${String(cause)})`);
   }
 }
 
-function stored(revision: number, header: (name: string) => string, value: Uint8Array): Stored {
-  return isMarker(header) ? { revision, value: null } : { revision, value, header };
+export function stored(revision: number, header: (name: string) => string, value: Uint8Array): Stored {
+  return isMarker(header)
+    ? { revision, value: null, expired: header("Nats-Marker-Reason") === "MaxAge" || header("Cleat-Lease-End") === "expired" }
+    : { revision, value, header };
 }

@@ -9,6 +9,7 @@ import { Update, type UpdateOptions, type Work } from "./transaction.js";
 
 export type { BucketOptions } from "./api.js";
 export { CleatError, CleatError as LockError, type ErrorCode, type ErrorCode as LockErrorCode } from "./errors.js";
+export { key, type KeyPart, keyParts } from "./key.js";
 export type { Transaction, UpdateOptions } from "./transaction.js";
 export type { Entry, PutOptions } from "./values.js";
 export type { Lock, LockOptions };

@@ -28,7 +28,7 @@ const rules: Record<string, Rule | undefined> = {
   timeout: [(value) => typeof value === "number" && value > 0 && (value <= timerMax || value === Infinity), "milliseconds, above 0 and up to 24 days"],
   signal: [(value) => typeof (value as AbortSignal | null)?.throwIfAborted === "function", "an AbortSignal"],
   after: text, domain: text, inboxPrefix: text, name: text, pass: text, user: text,
-  create: flag, ignoreClusterUpdates: flag, noRandomize: flag, switchServers: flag,
+  create: flag, ignoreClusterUpdates: flag, initial: flag, keepExpiry: flag, mustExist: flag, noRandomize: flag, switchServers: flag,
 };
 
 /** checkOptions refuses all options but the known ones, because a misspelled TTL would make a key permanent. */

@@ -1,4 +1,5 @@
 // Entries, and the checks of the values and options of writes.
+import type { Stored } from "./api.js";
 import { CleatError } from "./errors.js";
 
 /** Entry is a key's value at a revision. */
@@ -9,6 +10,8 @@ export interface Entry {
   string(): string;
   json<T = unknown>(): T;
 }
+
+export type Value = string | Uint8Array;
 
 /** PutOptions say when a written key ends. */
 export interface PutOptions {
@@ -24,7 +27,7 @@ export type Fields = Record<string, string>;
 export const ttlHeader = "Nats-TTL";
 export const leaseHeader = "Cleat-Lease";
 
-const ttlMax = 100 * 365 * 86_400_000; // The server counts nanoseconds in 64 bits.
+export const ttlMax = 100 * 365 * 86_400_000; // The server counts nanoseconds in 64 bits.
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
@@ -41,8 +44,11 @@ export class StoredEntry implements Entry {
   }
 }
 
+/** entryOf copies the value, which is a slice of the socket's buffer and would keep that alive. */
+export const entryOf = (key: string, { value, revision }: Stored): Entry | null => value && new StoredEntry(key, new Uint8Array(value), revision);
+
 /** encode copies a value, because it may be sent after the caller has reused its buffer. */
-export function encode(value: string | Uint8Array): Uint8Array {
+export function encode(value: Value): Uint8Array {
   if (typeof value === "string") return encoder.encode(value);
   if (!ArrayBuffer.isView(value)) throw new CleatError("invalid", `a value must be a string or a Uint8Array, not ${typeof value}`);
   return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice();

@@ -1,0 +1,85 @@
+// Watches on one server. test/clients has the failovers.
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { client, fresh, proxy, reject, until } from "./support.mjs";
+
+/** take returns the next events, as text. */
+async function take(watch, count) {
+  const taken = [];
+  for await (const event of watch) {
+    taken.push([event.kind, event.key, event.value && event.string().slice(0, 8)].filter(Boolean).join(" "));
+    if (taken.length === count) break;
+  }
+  return taken;
+}
+
+describe("a watch", { concurrency: true, timeout: 120_000 }, () => {
+  it("has the current values, and then each change once", async (t) => {
+    const { b, api } = await fresh(t);
+    await Promise.all([b.put("w.a", "1"), b.put("w.gone", "1"), b.delete("w.gone"), b.put("other", "1")]);
+    const watch = await b.watch("w.>");
+    await Promise.all([b.put("w.a", "2"), b.put("w.a", "3"), b.delete("w.a"), b.put("w.b", "1", { ttl: 1000 }), b.put("w.c", "1", { ttl: 1000 })]);
+    assert.deepEqual(await take(watch, 8), ["put w.a 1", "put w.a 2", "put w.a 3", "delete w.a", "put w.b 1", "put w.c 1", "expire w.b", "expire w.c"]);
+    await sleep(2500); // The markers expire as well.
+    const lease = await b.lease();
+    await b.put("w.leased", "1", { lease });
+    await lease.close();
+    await b.getOrSet("w.d", () => "1");
+    await api(`STREAM.PURGE.KV_${b.name}`);
+    await b.put("w.end", "1");
+    assert.deepEqual(await take(watch, 5), ["put w.leased 1", "delete w.leased", "put w.d 1", "delete w.d", "put w.end 1"]);
+    const rest = take(watch, 1);
+    await watch.close();
+    assert.deepEqual(await rest, []);
+  });
+
+  it("reports an expiry that leaves no marker, in its place", async (t) => {
+    const { admin, api } = await fresh(t);
+    await api("STREAM.CREATE.KV_unmarked", { name: "KV_unmarked", subjects: ["$KV.unmarked.>"], max_msgs_per_subject: 1, max_age: 1e9, allow_direct: true });
+    const relay = await proxy(t);
+    const b = await admin.bucket("unmarked");
+    const watch = await (await (await client(t, "admin", relay.url)).bucket(b.name)).watch();
+    await b.put("a", "1");
+    assert.deepEqual(await take(watch, 2), ["put a 1", "expire a"]);
+    relay.cut();
+    await b.put("b", "1");
+    await b.delete("b");
+    assert.deepEqual(await take(watch, 2), ["put b 1", "delete b"]);
+  });
+
+  it("merges and repeats nothing across reconnects", async (t) => {
+    const { b } = await fresh(t);
+    const relay = await proxy(t);
+    const watch = await (await (await client(t, "admin", relay.url)).bucket(b.name)).watch();
+    const taken = take(watch, 600);
+    for (let round = 0; round < 3; round++) {
+      await Promise.all(Array.from({ length: 200 }, (_, i) => b.increment("n").then(() => i === 100 && relay.cut())));
+      await sleep(1200);
+    }
+    assert.deepEqual(await taken, Array.from({ length: 600 }, (_, i) => `put n ${i + 1}`));
+  });
+
+  it("says when it has missed changes, and starts over", async (t) => {
+    const { b, admin, api } = await fresh(t);
+    await b.put("old", "1");
+    const watches = [await b.watch(), await b.watch(">", { initial: false })];
+    await api(`STREAM.DELETE.KV_${b.name}`);
+    await until(() => watches.every((watch) => watch.error?.code === "missing"));
+    await admin.bucket(b.name, { create: true });
+    await until(() => watches.every((watch) => !watch.error));
+    await b.put("new", "1");
+    assert.deepEqual([await take(watches[0], 3), await take(watches[1], 2)], [["put old 1", "missed", "put new 1"], ["missed", "put new 1"]]);
+  });
+
+  it("leaves the backlog of a slow reader on the server", async (t) => {
+    const { b, as, admin } = await fresh(t);
+    const values = Array.from({ length: 120 }, (_, i) => [`k${i}`, `${i}`.padEnd(8, "-").padEnd(500_000)]);
+    await b.putMany(values, { timeout: 60_000 });
+    const watch = await b.watch();
+    await sleep(5000);
+    assert.ok(admin.nc.stats().inBytes < 40e6, `${admin.nc.stats().inBytes} bytes`);
+    assert.deepEqual(await take(watch, 120), values.map(([name, value]) => `put ${name} ${value.slice(0, 8)}`));
+    await reject({ code: "refused" }, (await as("writer")).watch());
+  });
+});
