@@ -73,11 +73,13 @@ test_js() (
     core=$modules/$transport/node_modules/@nats-io/nats-core
     [ -d "$core" ] || core=$modules/@nats-io/nats-core
     ln -s "$core" node_modules/@nats-io/
-    cp -R "$root/clients/js-client/test" .
+    ln -s "$modules"/{express,express-session,express-rate-limit,keyv,keyv-6,@keyv,vitest} node_modules
+    cp -R "$root/clients/js-client/test" "$root/clients/testdata" .
     echo "clients: Node.js $(node --version) with $transport"
     served js node --test --test-reporter=spec test/{,*/}*.test.mjs
     PATH=$root/bin/node/bin:$PATH
   done
+  served js node "$modules/vitest/vitest.mjs" run --config test/vitest.config.mjs
   run_examples js mjs
 )
 
