@@ -4,9 +4,11 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unsafe"
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Clients do not resend their requests in flight, so closing a connection would make each of them time out. A server
@@ -29,8 +31,10 @@ const (
 	// answer may be on its way to where the client was once it is elsewhere.
 	leaveSettle = 200 * time.Millisecond
 
-	lateMessagesMax = 1024
-	lateBytesMax    = 4 << 20
+	// lateBytesMax bounds the replies that are kept for one client. Replies up to lateSmallMax have lateSmallRoom beyond
+	// that, because a client can repeat a read, but not a write whose acknowledgment was dropped.
+	lateBytesMax, lateSmallRoom = 4 << 20, 1 << 20
+	lateSmallMax                = 1 << 10
 )
 
 // inboxPrefix is what the subjects of answers begin with. Messages to others are not kept: they have other
@@ -52,10 +56,13 @@ func (l *lateMessages) keep(m *broker.Msg, far bool) {
 	if far || !strings.HasPrefix(m.Subject, inboxPrefix) {
 		return
 	}
-	size := len(m.Header) + len(m.Data)
+	size, limit := int(unsafe.Sizeof(*m))+len(m.Subject)+len(m.Header)+len(m.Data), lateBytesMax
+	if size <= lateSmallMax {
+		limit += lateSmallRoom
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.msgs) == lateMessagesMax || l.bytes+size > lateBytesMax {
+	if l.bytes+size > limit {
 		return
 	}
 	l.bytes += size
@@ -90,12 +97,7 @@ func (s *Server) hasPeers() bool {
 // goroutine does before the subscriptions end.
 func (c *conn) moved(l *lateMessages) {
 	a := c.client.Account()
-	var inboxes []string
-	for _, s := range c.client.Subscriptions() {
-		if strings.HasPrefix(s.Subject(), inboxPrefix) {
-			inboxes = append(inboxes, strings.NewReplacer("*", "x", ">", "x").Replace(s.Subject()))
-		}
-	}
+	inboxes := awaitedInboxes(c.client.Subscriptions())
 	for end := time.Now().Add(leaveTimeout); len(inboxes) > 0 && time.Now().Before(end) && c.srv.hasPeers(); {
 		if !a.Far(inboxes[0]) {
 			time.Sleep(leaveLook)
@@ -109,6 +111,27 @@ func (c *conn) moved(l *lateMessages) {
 	}
 	c.client.Close()
 	l.send(a)
+}
+
+// awaitedInboxes returns a subject for each subscription that must reappear before the client counts as moved.
+//
+// Clients receive the replies to their requests on a wildcard inbox, and restore all their subscriptions in one write. A
+// watch has a literal inbox, which it may give up when it reconnects. So literal inboxes count only if there is no other.
+func awaitedInboxes(subs []*broker.Sub) []string {
+	var literal, wildcard []string
+	for _, s := range subs {
+		switch name := s.Subject(); {
+		case !strings.HasPrefix(name, inboxPrefix):
+		case subject.HasWildcard(name):
+			wildcard = append(wildcard, strings.NewReplacer("*", "x", ">", "x").Replace(name))
+		default:
+			literal = append(literal, name)
+		}
+	}
+	if len(wildcard) > 0 {
+		return wildcard
+	}
+	return literal
 }
 
 // send publishes what was kept again.

@@ -81,6 +81,37 @@ func TestLeavingClientIsAnsweredElsewhere(t *testing.T) {
 	}
 }
 
+// A client drops the inbox of its watch when it reconnects. Its acknowledgments, however many, must not wait for that
+// inbox, nor be crowded out by the replies to its reads.
+func TestLeavingClientWithAWatchGetsAllAcknowledgments(t *testing.T) {
+	const reads, writes = 100, 3000
+	s := start(t, Options{Cluster: "c", LameDuckGrace: time.Millisecond, LameDuckDuration: time.Millisecond})
+	s.SetPeerURLs([]string{"127.0.0.1:1"})
+	a := s.Broker().Account(broker.GlobalAccount)
+	p := dial(t, s)
+	p.send(quiet + "SUB _INBOX.watch 1\r\nSUB _INBOX.a.* 2\r\n")
+	p.until()
+	done := make(chan error)
+	go func() { done <- s.LameDuck(context.Background()) }()
+	p.rest()
+	for range reads {
+		a.Publish(nil, "_INBOX.a.read", "", nil, make([]byte, 64<<10))
+	}
+	for range writes {
+		a.Publish(nil, "_INBOX.a.write", "", nil, []byte(`{"stream":"KV_B","seq":1}`))
+	}
+	p.nc.Close()
+	e, began := &elsewhere{}, time.Now()
+	a.SubscribeRemote("_INBOX.a.*", "", e)
+	if err := <-done; err != nil || time.Since(began) >= leaveTimeout {
+		t.Errorf("the server stopped after %s: %v", time.Since(began), err)
+	}
+	got := e.messages()
+	if n := strings.Count(got, "_INBOX.a.write"); n != writes || len(got) > lateBytesMax+lateSmallRoom {
+		t.Errorf("the client got %d of %d acknowledgments, among %d bytes", n, writes, len(got))
+	}
+}
+
 // An answer that was on its way when the client appeared elsewhere goes there, though nobody there had asked for it
 // when its receivers were looked up.
 func TestLeavingClientGetsAnAnswerUnderWay(t *testing.T) {
@@ -123,14 +154,14 @@ func TestLeavingClientThatDoesNotComeBack(t *testing.T) {
 	done := make(chan error)
 	go func() { done <- s.LameDuck(context.Background()) }()
 	p.rest()
-	for i := range 2 * lateMessagesMax {
+	for i := range 2 * lateBytesMax / 1024 {
 		a.Publish(nil, fmt.Sprint("_INBOX.a.", i), "", nil, make([]byte, 1024))
 	}
 	late := c.leaving.Load()
 	late.mu.Lock()
 	kept := len(late.msgs)
 	late.mu.Unlock()
-	if kept != lateMessagesMax {
+	if kept < lateBytesMax/2048 || kept > lateBytesMax/1024 {
 		t.Errorf("%d messages are kept", kept)
 	}
 	begun := time.Now()
