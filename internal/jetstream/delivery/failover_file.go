@@ -4,6 +4,9 @@ import (
 	"encoding/json"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
@@ -23,6 +26,31 @@ func (f *failover) recordAll(consumers []*Consumer) {
 	f.mu.Unlock()
 	f.announce(watchers, nil)
 	f.save(time.Now(), true)
+	for _, c := range watchers {
+		c.dismissRemoteReader()
+	}
+}
+
+// dismissRemoteReader makes the reader of a feed on another server resume now, because this server is stopping. It sends
+// the heartbeat that a takeover would send once this server has gone, which can take seconds. A local reader needs none,
+// because it is about to reconnect.
+func (c *Consumer) dismissRemoteReader() {
+	var to string
+	var delivered uint64
+	c.locked(func() {
+		if c.machine.HasFeed() {
+			_, mark := c.machine.Progress()
+			to, delivered = c.machine.Config().DeliverAddress(), mark.Consumer
+		}
+	})
+	subj, _ := broker.SplitAddress(to)
+	if to == "" || !c.set.account.Far(subj) {
+		return
+	}
+	block := header.AppendUint([]byte("NATS/1.0 100 Idle Heartbeat\r\n"), "Nats-Last-Consumer", delivered+sequenceJump)
+	var out broker.Batch
+	c.send(&out, &consumer.Turn{Out: []consumer.Out{{To: to, Subject: to, Header: append(block, header.End...), Kind: consumer.OutHeartbeat}}})
+	out.Flush()
 }
 
 // saveLoop writes the watchers file. It is separate from run, so that announcements to peers never wait for the disk.
