@@ -46,7 +46,10 @@ type packageLanguage struct {
 
 var packageLanguages = []packageLanguage{
 	{"Python", "bin/venv/bin/python3", officialSteps("main.py")},
-	{"JavaScript", "node", officialSteps("main.mjs")},
+	{"JavaScript", "node", append(officialSteps("main.mjs"),
+		adapterStep("keyv", "adapters.mjs", "a cache hit in Keyv"),
+		adapterStep("express-session", "adapters.mjs", "a session's renewal in express-session"),
+		adapterStep("express-rate-limit", "adapters.mjs", "a check of express-rate-limit"))},
 }
 
 func officialSteps(program string) []packageStep {
@@ -165,7 +168,11 @@ func installPackages(root, dir string) error {
 	if err := os.MkdirAll(filepath.Join(dir, "node_modules/@cleatkv"), 0o700); err != nil {
 		return err
 	}
-	for link, target := range map[string]string{"@cleatkv/client": "clients/js-client", "@nats-io": "compat/js/node_modules/@nats-io"} {
+	links := map[string]string{"@cleatkv/client": "clients/js-client", "@nats-io": "compat/js/node_modules/@nats-io"}
+	for _, name := range []string{"@keyv", "connect-redis", "express-rate-limit", "keyv", "rate-limit-redis", "redis"} {
+		links[name] = "clients/js-client/node_modules/" + name
+	}
+	for link, target := range links {
 		if err := os.Symlink(filepath.Join(root, target), filepath.Join(dir, "node_modules", link)); err != nil {
 			return err
 		}

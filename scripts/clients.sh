@@ -21,7 +21,7 @@ lint_js() (
   "$tools/.bin/oxlint" --deny-warnings -D correctness -D suspicious "${js_programs[@]}"
   # A copy of the examples imports the packages that scripts/deps.sh has installed and built.
   mkdir -p "$work/node_modules/@cleatkv"
-  ln -s "$root/compat/js/node_modules/@nats-io" "$tools/@types" "$work/node_modules"
+  ln -s "$root/compat/js/node_modules/@nats-io" "$tools"/{@types,@keyv,connect-redis,express*,keyv,rate-limit-redis,redis} "$work/node_modules"
   ln -s "$root/clients/js" "$work/node_modules/@cleatkv/lock"
   ln -s "$root/clients/js-client" "$work/node_modules/@cleatkv/client"
   tar -cf - "${js_programs[@]}" | tar -xf - -C "$work"

@@ -1,6 +1,6 @@
 // @ts-check
 // Pays the order in its argument exactly once, however often it is retried or started within 30 days.
-import { connect, LockError } from "@cleatkv/client";
+import { connect, CleatError } from "@cleatkv/client";
 
 const days = 86_400_000;
 
@@ -17,7 +17,7 @@ async function pay(bank, order) {
         await tx.add("paid", 30);
       });
     } catch (error) {
-      if (!(error instanceof LockError && ["unknown", "timeout"].includes(error.code))) throw error;
+      if (!(error instanceof CleatError && ["unknown", "timeout"].includes(error.code))) throw error;
       console.error("retrying:", error.message);
     }
   }

@@ -1,6 +1,6 @@
 // @ts-check
 // Renews the login sessions in its arguments, and never brings back one that has ended.
-import { connect, LockError } from "@cleatkv/client";
+import { connect, CleatError } from "@cleatkv/client";
 
 /**
  * @param {import("@cleatkv/client").Bucket} bucket
@@ -10,7 +10,7 @@ async function renew(bucket, id) {
   try {
     return (await bucket.touch(id))?.string() ?? null;
   } catch (error) {
-    if (error instanceof LockError && error.code === "invalid") return null; // The cookie is not a valid key.
+    if (error instanceof CleatError && error.code === "invalid") return null; // The cookie is not a valid key.
     throw error;
   }
 }

@@ -69,6 +69,16 @@ func runExample(t *testing.T, name string, section []block, defaults bool) {
 	if strings.Contains(section[0].text, " python") {
 		r.run(block{text: "node --version && python3 --version"}) // This provides both, or skips the test.
 	}
+	if name == "express" {
+		r.run(block{text: "node --version"})
+		frameworks, err := filepath.Abs("../../clients/js-client/node_modules")
+		if err == nil {
+			err = os.Symlink(frameworks, filepath.Join(r.dir, "examples/node_modules"))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
 	for _, b := range section {
 		r.follow(b)
 	}
