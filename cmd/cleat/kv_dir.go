@@ -73,20 +73,21 @@ func (v *valueSource) packDir(ctx context.Context) ([]byte, error) {
 	case source.Tree.Files() == 0 && !v.allowEmpty:
 		return nil, cli.Usagef("%s has no files to store, so hosts would delete all of theirs; pass --allow-empty if you mean that", dir)
 	}
-	ignored, err := source.Ignored(ctx)
-	private, ignored := archive.Unmatched(source.Private, v.include), archive.Unmatched(ignored, v.include)
-	secrets, why := source.OwnerOnly(ignored), "git ignores"
-	if err != nil {
+	ignored, whole, err := source.Ignored(ctx)
+	private := archive.Unmatched(source.Private, v.include)
+	secrets, why := archive.Unmatched(ignored, v.include), "git ignores"
+	switch {
+	case err != nil:
 		note(fmt.Sprintf("warning: cannot tell which files of %s git ignores: %v", dir, err))
-		secrets, why = source.OwnerOnly(private), "git may ignore"
+		secrets, why = source.OwnerOnly(private), "git may ignore and only the owner may read"
+	case whole:
+		secrets, why = source.OwnerOnly(secrets), "git ignores and only the owner may read"
 	}
 	if len(secrets) > 0 {
-		return nil, cli.WithHints(cli.Usagef("%s has %s that %s and only the owner may read", dir, cli.Plural(len(secrets), "file"), why),
+		return nil, cli.WithHints(cli.Usagef("%s has %s that %s", dir, cli.Plural(len(secrets), "file"), why),
 			append(firstLines(secrets), "leave each out with --exclude PATTERN, or give it to every reader of the key with --include PATTERN")...)
 	}
-	const exposed = ", but every reader of the key gets them unless you pass --exclude"
-	noteKeys("warning: these files are private"+exposed, private)
-	noteKeys("warning: git ignores these files"+exposed, ignored)
+	noteKeys("warning: these files are private, but every reader of the key gets them unless you pass --exclude", private)
 	return source.Tree.Pack()
 }
 

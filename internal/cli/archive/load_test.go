@@ -65,7 +65,7 @@ func TestPrivateAndIgnoredFiles(t *testing.T) {
 	if got := strings.Join(s.Private, " "); err != nil || got != "key ssh/id" {
 		t.Errorf("private: %q, %v", got, err)
 	}
-	if names, err := s.Ignored(t.Context()); err != nil || strings.Join(names, " ") != "a.log nested/b.log" {
+	if names, _, err := s.Ignored(t.Context()); err != nil || strings.Join(names, " ") != "a.log nested/b.log" {
 		t.Errorf("ignored: %q, %v", names, err)
 	}
 }
