@@ -63,6 +63,7 @@ func TestScripts(t *testing.T) {
 			env.Values[followKey{}] = new(follower)
 			env.Values[registerKey{}] = new([]*nats.Conn)
 			env.Setenv("XDG_CONFIG_HOME", filepath.Join(env.WorkDir, "config"))
+			env.Setenv("XDG_STATE_HOME", filepath.Join(env.WorkDir, "state"))
 			env.Setenv("TZ", "UTC")
 			return nil
 		},

@@ -170,7 +170,7 @@ exec %[3]q "$@"
 	if err := os.WriteFile(filepath.Join(r.bin, "cleat"), []byte(wrapper), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	r.env = append(os.Environ(), "PATH="+r.bin+":"+os.Getenv("PATH"), "XDG_CONFIG_HOME="+r.dir,
+	r.env = append(os.Environ(), "PATH="+r.bin+":"+os.Getenv("PATH"), "XDG_CONFIG_HOME="+r.dir, "XDG_STATE_HOME="+r.dir,
 		fmt.Sprintf("NATS_URL=nats://127.0.0.1:%d", 4222+r.shift))
 	r.libraries()
 	r.env = append(r.env, "PYTHONPATH="+filepath.Join(r.dir, "python"), "PYTHONDONTWRITEBYTECODE=1")

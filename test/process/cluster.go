@@ -143,7 +143,7 @@ func (c *Cluster) URLs(first int) string {
 
 // Env returns the environment in which cleat and the nats tool reach the cluster. Only the Generated profile has users.
 func (c *Cluster) Env(user string) []string {
-	env := append(os.Environ(), "XDG_CONFIG_HOME="+c.Dir, "NATS_URL="+c.URLs(0), "NATS_TIMEOUT=20s")
+	env := append(os.Environ(), "XDG_CONFIG_HOME="+c.Dir, "XDG_STATE_HOME="+c.Dir, "NATS_URL="+c.URLs(0), "NATS_TIMEOUT=20s")
 	if c.TLS != nil {
 		env = append(env, "NATS_CA="+c.generated("ca.pem"), "NATS_USER="+user, "NATS_PASSWORD="+Password)
 	}

@@ -18,6 +18,18 @@ import (
 	"github.com/cleatkv/cleat/test/effort"
 )
 
+// TestMain keeps the copies of watched files out of the user's home.
+func TestMain(m *testing.M) {
+	home, err := os.MkdirTemp("", "state")
+	if err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(home)
+	os.Unsetenv("STATE_DIRECTORY")
+	os.Setenv("XDG_STATE_HOME", home)
+	m.Run()
+}
+
 // serviceScript logs the file that it is asked to load. It rejects a bad one, and any that the directory "broken" names.
 const serviceScript = `text=none; test ! -e live/a || read text <live/a; echo $text >>runs
 test ! -e broken/$text && test $text = ${text#bad}`

@@ -18,7 +18,7 @@ import (
 func (s *site) hasCopies(want string) {
 	s.t.Helper()
 	var words []string
-	s.must(s.withState(openState, func(st state) error {
+	s.must(s.withCopies(func(st state) error {
 		all, err := st.copies()
 		for _, c := range all {
 			data, _ := st.ReadFile(c.Name())

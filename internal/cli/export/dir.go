@@ -26,7 +26,7 @@ const readersGrace = 200 * time.Millisecond
 //	rules                the live tree, with nothing but the archive's entries
 //	.rules.cleat/names   the names that exports have written, and may therefore delete
 //	.rules.cleat/lock    held during an export
-//	.rules.cleat-new     the new tree before the switch, and the old one after it
+//	.rules.cleat-new     the new tree before the switch, and the old one until it returns; see exchangeBack
 //
 // The names are fixed, so the next export removes whatever a crash has left.
 type directory struct {
@@ -250,10 +250,13 @@ func (d directory) install(tree archive.Tree) error {
 	if err := d.record(append(tree.Names(), old...)); err != nil { // A crash may leave either tree.
 		return err
 	}
-	if len(old) == 0 {
-		err = syscall.Rename(d.candidate, d.live) // Unlike os.Rename, it replaces an empty directory.
-	} else {
+	exchanged := false
+	if root != nil { // A service may already work in an empty directory.
 		err = exchangeAtomically(d.candidate, d.live)
+		exchanged = err == nil
+	}
+	if !exchanged && len(old) == 0 {
+		err = syscall.Rename(d.candidate, d.live) // Unlike os.Rename, it replaces an empty directory.
 	}
 	switch {
 	case errors.Is(err, syscall.EBUSY):
@@ -271,8 +274,8 @@ func (d directory) install(tree archive.Tree) error {
 		err = d.record(tree.Names())
 	}
 	d.warn(err)
-	if len(old) > 0 {
-		time.Sleep(readersGrace)
+	if exchanged {
+		d.warn(d.exchangeBack(tree, old))
 	}
 	return nil
 }
@@ -303,7 +306,8 @@ func holds(dir string, tree archive.Tree) bool {
 	err = archive.Walk(dir, func(name string, info fs.FileInfo) error {
 		found++
 		e, wanted := tree[name]
-		if !wanted || archive.KindOf(info.Mode()) != e.Kind || info.Mode().Perm() != modeOf(e.Kind, root).Perm() || !sameOwner(info, root) {
+		owned := sameOwner(info, root) || (!mayChange(root) && mayChange(info)) // This user cannot give files to the directory's owner.
+		if !wanted || archive.KindOf(info.Mode()) != e.Kind || info.Mode().Perm() != modeOf(e.Kind, root).Perm() || !owned {
 			return differs
 		}
 		if e.Kind == archive.Directory {

@@ -36,13 +36,13 @@ func (l ledger) wrote(name string, file hostFile) bool {
 }
 
 // Memo stands in for the ledger of a single file that has no state directory. A service that loads every name beside
-// the file may fail on that directory, so it appears only when there is a copy to keep. The checksum is also in sumMark,
-// for the next process.
+// the file may fail on that directory, so its copies go elsewhere; see withCopies. The checksum is also in sumMark, for the
+// next process.
 type Memo struct{ sum string }
 
 const sumMark = "user.cleat.sum"
 
-// lastSum returns the checksum, in hexadecimal, of the content that a watch has last given a single file, or "".
+// lastSum returns the checksum, in hexadecimal, of the content that an export has last given a single file, or "".
 func (f File) lastSum() string {
 	if f.Memo != nil && f.Memo.sum != "" {
 		return f.Memo.sum
@@ -78,9 +78,10 @@ func (s state) storeLedger(l ledger) error {
 	return s.store(ledgerFile, l)
 }
 
-// recordContent stores the ledger of a single file or an exchanged directory.
+// recordContent stores the ledger of a single file or an exchanged directory. An export that keeps no copies does so too,
+// so that a later watch does not take its content for the host's.
 func (f File) recordContent(c *Content) error {
-	if !f.KeepCopies {
+	if !f.KeepCopies && c.large != nil { // The checksum would cost another rendering.
 		return nil
 	}
 	l := ledgerOf(c.Tree)
@@ -93,6 +94,9 @@ func (f File) recordContent(c *Content) error {
 	text := hex.EncodeToString(sum[:])
 	if text != readMark(f.Path, sumMark) {
 		setMark(f.Path, sumMark, text)
+	}
+	if !f.KeepCopies {
+		return nil
 	}
 	if f.Memo == nil {
 		return f.ExplainAccess(f.withState(createState, store))
@@ -118,17 +122,13 @@ func (f File) preserveFile() error {
 	if last == hex.EncodeToString(sum[:]) || sum == sha256.Sum256(nil) {
 		return nil
 	}
-	return f.withState(createState, func(s state) error {
+	return f.withCopies(func(s state) error {
 		name, file, known := filepath.Base(f.Path), hostFile{content: f.copyTo, sum: sum}, s.ledger()
 		if known.wrote(name, file) {
 			return nil
 		}
 		c := f.newCopier(s)
 		defer c.prune()
-		if f.Memo != nil && len(known) == 0 {
-			f.warn(fmt.Errorf("a service that loads every name in %s, as Prometheus does with a pattern that ends in /*, fails on %s: "+
-				"give the pattern an extension, or move that directory away", filepath.Dir(s.Name()), s.Name()))
-		}
 		return c.keep(kindOfCopy(len(known) > 0 || last != ""), name, file)
 	})
 }

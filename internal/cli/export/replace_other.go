@@ -2,12 +2,17 @@
 
 package export
 
-import "os"
+import (
+	"errors"
+	"os"
+)
 
 func copyAttributes(*os.File, string) error { return nil }
 
 // copyAccess does nothing: the new file inherits its access rights from the directory.
 func copyAccess(*os.File, string, os.FileInfo) error { return nil }
+
+func relink(_, _, _ *os.Root, _ string) error { return errors.ErrUnsupported }
 
 func setMark(_, _, _ string) {}
 

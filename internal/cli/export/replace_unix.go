@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -67,6 +68,33 @@ func copyAccess(f *os.File, path string, info os.FileInfo) error {
 	}
 	if len(lost) > 0 {
 		return fmt.Errorf("%s loses its %s, which this user may not set", path, strings.Join(lost, " and "))
+	}
+	return nil
+}
+
+// relink atomically makes a name in the tree to a hard link to the same name in the tree from. The link is created in via.
+func relink(from, to, via *os.Root, name string) error {
+	var dirs [3]int
+	for i, root := range []*os.Root{from, to, via} {
+		parent := filepath.Dir(name)
+		if root == via {
+			parent = "."
+		}
+		dir, err := root.Open(parent)
+		if err != nil {
+			return err
+		}
+		defer dir.Close()
+		dirs[i] = int(dir.Fd())
+	}
+	base := filepath.Base(name)
+	_ = unix.Unlinkat(dirs[2], linkFile, 0) // A crash may have left it.
+	err := unix.Linkat(dirs[0], base, dirs[2], linkFile, 0)
+	if err == nil {
+		err = unix.Renameat(dirs[2], linkFile, dirs[1], base)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot link %s: %w", name, err)
 	}
 	return nil
 }
