@@ -163,7 +163,7 @@ func TestRead(t *testing.T) {
 		{"", `[{"key":"a","encoding":"text","value":"aGk="}]`, "line 1: expected a mapping"},
 		{"", "[\n" + `{"key":"a b","flags":0,"value":""}]`, `line 2: invalid key "a b"`},
 		{"=consul", `[{"Key":"a","Value":"aGk="}]`, "line 1: expected a Consul entry"},
-		{"", `{"header":{"cluster_id":14841639068965178418},"kvs":[{"key":"L2Ev Yg==","value":"AP8=","lease":7},{"key":"ZQ=="}],"count":2}`, `/a/b="\x00\xff" e="" (2 notes)`},
+		{"", `{"header":{"cluster_id":14841639068965178418},"kvs":[{"key":"L2Ev Yg==","value":"AP8="},{"key":"bA==","value":"YQ==","lease":7},{"key":"ZQ=="}],"count":3}`, `/a/b="\x00\xff" e="" (2 notes)`},
 		{"", `{"header":{"cluster_id":1},"kvs":[{"key":"YQ==","value":"YQ=="}],"more":true,"count":2}`, "line 1: the etcd output is incomplete"},
 		{"", `{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="},{"key":"Yg=="}]}`, "line 1: the etcd output has no values"},
 		{"", `{"header":{"cluster_id":1},"count":2}`, "line 1: the etcd output has no keys"},

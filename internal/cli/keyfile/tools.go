@@ -80,7 +80,8 @@ func (f *File) readEtcd(root *yaml.Node) error {
 		key := string(f.decodeBase64(field(entry, "key"), "the key"))
 		value := f.decodeBase64(field(entry, "value"), "the value of "+key)
 		if lease := textField(entry, "lease"); lease != "" && lease != "0" {
-			f.note(entry.Line, "the etcd lease of %s is not imported, so the key will not expire with it", key)
+			f.note(entry.Line, "skipped %s, which ends with its etcd lease", key)
+			continue
 		}
 		f.add(entry.Line, key, value)
 	}

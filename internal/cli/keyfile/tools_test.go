@@ -17,7 +17,7 @@ func TestOutputOfRealTools(t *testing.T) {
 		keys int
 		want map[string]string
 	}{
-		"etcd.json":      {6, map[string]string{"/app/bin": binary, "/app/conf": conf, "/app/empty": "", "/locks/a": "held", "app.name": "Zoë ☃"}},
+		"etcd.json":      {5, map[string]string{"/app/bin": binary, "/app/conf": conf, "/app/empty": "", "app.name": "Zoë ☃"}},
 		"consul.json":    {5, map[string]string{"app/bin": binary, "app/conf": conf, "app/empty": "", "app.name": "Zoë ☃"}},
 		"configmap.yaml": {15, configMap},
 		"configmap.json": {15, configMap},
