@@ -88,7 +88,7 @@ you pass --skip-offline. That needs one host that has applied the version, and n
 A host is known from its first report on. Use --hosts to expect new ones, or to wait only for some. To remove a retired
 host, delete its reports under its full name, as in: cleat kv del REPORTS 'web1.example.com.*'. A running export
 restores them. Without --hosts, a wait succeeds no sooner than ` + fleet.SettleTime.String() + ` after the reports' bucket was created, restored or
-purged, so that running exports can report again. A shorter --wait passes at its end, with a warning.`,
+purged, so that running exports can report again. A shorter --wait then exits with 5.`,
 		Example: `  cleat kv rollout CONFIG rules --reports rollout
   cleat kv rollout CONFIG 'app.>' --reports rollout --wait 2m --hosts web1,web2`,
 		Args:              cli.Args("<bucket> [key]"),

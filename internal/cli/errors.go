@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -117,7 +118,12 @@ func ExitCode(err error) int {
 		return ExitConflict
 	case natskv.ClassDenied:
 		return ExitAuth
-	case natskv.ClassFull, natskv.ClassUnavailable, natskv.ClassNoResponder, natskv.ClassNoReply:
+	case natskv.ClassFull:
+		if natskv.HasCode(err, api.ErrStoreFailed.ErrCode, api.ErrInsufficientResources.ErrCode) { // A retry would not help.
+			return ExitGeneral
+		}
+		return ExitUnavailable
+	case natskv.ClassUnavailable, natskv.ClassNoResponder, natskv.ClassNoReply:
 		return ExitUnavailable
 	}
 	switch {

@@ -105,6 +105,7 @@ func (s *site) rollout(hosts ...string) *Rollout {
 // expect waits until the rows have the given states, and checks the exit code of a wait that ends then.
 func (s *site) expect(r *Rollout, want string, code int) (rows []Row) {
 	s.t.Helper()
+	r.settling = settling{reset: time.Now().Add(time.Hour), noticed: time.Now().Add(-SettleTime)} // It has waited for the new bucket.
 	wait.For(s.t, want, func() (err error) {
 		rows, err = r.Wait(s.ctx, 0)
 		var got []string

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -35,12 +34,15 @@ func TestNewReportsDelayOnlySuccess(t *testing.T) {
 		t.Errorf("a failure: %t, %v", final, err)
 	}
 	for _, waited := range []time.Duration{0, time.Second, time.Minute} {
-		if final, err := r.verdict([]Row{{State: Applied}}, waited, time.Minute); final != (waited == time.Minute) || err != nil {
-			t.Errorf("after %s: %t, %v", waited, final, err)
+		if final, err := r.verdict([]Row{{State: Applied}}, waited, time.Minute); final {
+			t.Errorf("after %s: %v", waited, err)
 		}
 	}
-	if len(notes) != 2 || !strings.HasPrefix(notes[1], "warning: ") {
+	if len(notes) != 1 {
 		t.Errorf("notes: %q", notes)
+	}
+	if final, err := r.verdict([]Row{{State: Applied}}, time.Second, time.Second); !final || cli.ExitCode(err) != cli.ExitUnavailable {
+		t.Errorf("a short wait: %t, %v", final, err)
 	}
 }
 

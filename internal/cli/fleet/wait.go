@@ -13,7 +13,7 @@ import (
 
 // Wait returns the last rows, and no error only if there is an export and all that count have applied the version. It
 // ends at the first failure of a host, and continues through outages. Retrying is a failure only when the time is up.
-// Without Hosts, success also waits until the reports are SettleTime old, or the time is up.
+// Without Hosts, success also waits until the reports are SettleTime old.
 func (r *Rollout) Wait(ctx context.Context, limit time.Duration) ([]Row, error) {
 	return r.wait(ctx, limit, func([]Row) error { return nil })
 }
@@ -71,8 +71,12 @@ func (r *Rollout) verdict(rows []Row, waited, limit time.Duration) (final bool, 
 		}
 		return true, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the change has failed on %s", NameHosts(failed)), Hints: hints}
 	case applied && len(behind) == 0 && len(r.returning) == 0:
-		r.noteSettling(late)
-		return r.settling.left == 0 || late, nil
+		if r.settling.left > 0 && late && limit < SettleTime { // A longer wait settles with its next read.
+			return unavailable([]string{fmt.Sprintf("use a --wait of at least %s, or name the hosts with --hosts", SettleTime)},
+				"all known hosts have applied the change after %s, but %s", limit, r.unsettled())
+		}
+		r.noteSettling()
+		return r.settling.left == 0, nil
 	case !late:
 		return false, nil
 	case len(behind) > 0:
@@ -88,19 +92,17 @@ func (r *Rollout) verdict(rows []Row, waited, limit time.Duration) (final bool, 
 		"no host reports on %s > %s after %s", r.Bucket, r.Filter, limit)
 }
 
-// noteSettling explains why a wait continues although all known hosts are done, or warns if it has to end regardless.
-func (r *Rollout) noteSettling(late bool) {
-	if r.settling.left == 0 || r.Notify == nil {
-		return
-	}
-	doubt := fmt.Sprintf("bucket %s was created, restored or purged less than %s ago, so running exports may not have reported yet",
+func (r *Rollout) unsettled() string {
+	return fmt.Sprintf("bucket %s was created, restored or purged less than %s ago, so running exports may not have reported yet",
 		r.Reports, SettleTime)
-	if late {
-		r.Notify("warning: " + doubt + "; use a longer --wait, or name the hosts with --hosts")
-	} else if !r.delayed {
-		r.Notify(fmt.Sprintf("%s; waiting up to %s for them", doubt, max(r.settling.left.Round(time.Second), time.Second)))
+}
+
+// noteSettling explains once why a wait continues although all known hosts are done.
+func (r *Rollout) noteSettling() {
+	if r.settling.left > 0 && r.Notify != nil && !r.delayed {
+		r.Notify(fmt.Sprintf("%s; waiting up to %s for them", r.unsettled(), max(r.settling.left.Round(time.Second), time.Second)))
+		r.delayed = true
 	}
-	r.delayed = true
 }
 
 // silenceHints show how to remove the first export that may no longer run.
