@@ -1,7 +1,8 @@
 // @ts-check
 // The JavaScript program of the scenarios; see ../doc.go.
+import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
-import { connect, LockError } from "@cleatkv/client";
+import { connect, CleatError } from "@cleatkv/client";
 
 const { NATS_URL = "", NATS_CA: caFile, NATS_USER: user, NATS_PASSWORD: pass } = process.env;
 const [bucket, name, seconds] = process.argv.slice(2);
@@ -20,6 +21,18 @@ const lock = await b.lock(`lock.${name}`, { ttl });
 const shown = [];
 void (async () => {
   for await (const snapshot of view) shown.push(Object.fromEntries(Array.from(snapshot, ([key, entry]) => [key, entry.string()])));
+})();
+
+// A watch must show each value of the program's counters once, through all faults. A failure ends the program.
+const watch = await b.watch(`*.${name}`);
+void (async () => {
+  const counters = new Map();
+  for await (const event of watch) {
+    assert.ok(event.kind !== "missed" || counters.size === 0, "the watch has missed changes");
+    if (event.kind !== "put" || !/^(count|flood)\./.test(event.key)) continue;
+    assert.equal(event.json(), (counters.get(event.key) ?? 0) + 1);
+    counters.set(event.key, event.json());
+  }
 })();
 
 /** @type {Promise<PromiseSettledResult<void>[]> | undefined} */
@@ -47,7 +60,7 @@ async function ebb() {
 /** @param {string[]} words */
 async function call([verb, key, size]) {
   if (verb === "put") return b.put(key, new Uint8Array(Number(size)));
-  if (verb === "close") return view.close();
+  if (verb === "close") return watch.close().then(() => view.close());
   if (verb === "flood") return flood(key);
   if (verb === "ebb") return ebb();
   if (verb === "incr") return b.increment(key);
@@ -64,7 +77,7 @@ async function answer(line) {
   try {
     return { number: await call(line.split(" ")) };
   } catch (error) {
-    if (!(error instanceof LockError)) throw error;
+    if (!(error instanceof CleatError)) throw error;
     return { code: error.code, error: error.message };
   }
 }
