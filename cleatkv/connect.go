@@ -69,7 +69,8 @@ func (c *Client) Close() { c.Conn().Close() }
 
 // Failover is a connection option that notices a hung server within three seconds, which a lock with the default TTL
 // survives, and never stops reconnecting. By default, nats.go needs six minutes to notice, and gives up after about
-// two. Later options override its settings.
+// two. It tries the servers twice a second; after five seconds, the pauses grow by a random time of up to eight seconds.
+// Later options override its settings.
 //
 // A server is not taken for hung while a large message is in transit, and a silent address delays a reconnect by only a
 // fraction of a second. Both need Failover's dialer, which wraps one that an earlier option has set, and may call it
@@ -89,5 +90,6 @@ func failoverSettings(o *nats.Options) error {
 	o.IgnoreAuthErrorAbort = true // A server may refuse a valid login for a while, as during a password change.
 	// A write to a hung server blocks once the socket's buffer is full, and blocks the pings with it.
 	o.FlusherTimeout, o.ReconnectOnFlusherError = 5*time.Second, true
+	dial.BackOff(o)
 	return nil
 }

@@ -2,7 +2,6 @@ package dial
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -16,6 +15,7 @@ type outage struct {
 	hurried []string  // the hosts that have had a short turn in this outage
 	failed  []*choice // results of a lost race that nats.go has yet to count and report
 	chosen  *choice   // the result of the next Dial
+	passes  int       // that have ended
 
 	// yielded is set after the first pass if the user has a CustomReconnectDelay. nats.go then chooses the servers itself,
 	// because only then does it call that handler, which may use the connection, without the connection's lock.
@@ -73,13 +73,13 @@ func (d *dialer) advance(o *outage, pool []nats.Server) (*nats.Server, time.Dura
 		if len(fresh) > 0 {
 			d.raceHosts(o, fresh, d.options.TLSHandshakeFirst || pool[0].URL.Scheme == "ws" || pool[0].URL.Scheme == "wss")
 		}
-		if o.chosen == nil && d.options.CustomReconnectDelayCB != nil {
+		if o.chosen == nil && hasUsersDelay(d.options) {
 			o.yielded = true
 			return nil, 0
 		}
 		if len(fresh) == 0 { // Nothing may wait here, under the connection's lock. The last host at least was not silent.
 			o.tried = o.tried[len(o.tried)-1:]
-			return &pool[index(o.tried[0])], d.pause()
+			return &pool[index(o.tried[0])], d.pause(o)
 		}
 	}
 	if o.chosen != nil {
@@ -90,7 +90,7 @@ func (d *dialer) advance(o *outage, pool []nats.Server) (*nats.Server, time.Dura
 		return &pool[index(o.chosen.host)], 0
 	}
 	o.tried = nil
-	return &pool[index(o.chosen.host)], d.pause()
+	return &pool[index(o.chosen.host)], d.pause(o)
 }
 
 // raceHosts sets o.chosen or o.failed.
@@ -130,14 +130,13 @@ func (d *dialer) raceHosts(o *outage, fresh []string, clientFirst bool) {
 	}
 }
 
-// pause returns the time that nats.go would wait after a pass.
-func (d *dialer) pause() time.Duration {
-	options := d.options
-	jitter := options.ReconnectJitter
-	if options.Secure || options.TLSConfig != nil {
-		jitter = options.ReconnectJitterTLS
+// pause ends a pass, and returns the time until the next.
+func (d *dialer) pause(o *outage) time.Duration {
+	o.passes++
+	if backOff := d.options.CustomReconnectDelayCB; backOff != nil { // With the user's own, the outage has yielded.
+		return backOff(o.passes)
 	}
-	return options.ReconnectWait + rand.N(max(jitter, 1))
+	return usualPause(d.options)
 }
 
 // takeChoice records that nats.go dials a host, and returns the result if chooseServer already has it.
