@@ -82,3 +82,19 @@ func certificate(t *testing.T) (server string, client *tls.Config) {
 	client.RootCAs.AddCert(source.Certificate())
 	return fmt.Sprintf("cert_file: %q, key_file: %[1]q, timeout: 20", file), client
 }
+
+// The lock's renewals, and the pings that check their server, wait behind the value for longer than a server may be silent.
+func TestConnectStaysDuringASlowWrite(t *testing.T) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	link := process.NewLink(process.LinkOptions{Rate: process.Mbit, RoundTrip: 50 * time.Millisecond})
+	defer link.Close()
+	urls := must(link.To(r.nc.ConnectedAddr())) + "," + r.url
+	client := must(cleatkv.Connect(r.ctx, urls, nats.DontRandomize()))
+	defer client.Close()
+	kv, lock := must(client.KeyValue(r.ctx, "B")), must(must(client.Open(r.ctx, "B")).Lock(r.ctx, "lock"))
+	defer lock.Unlock()
+	_, err := kv.Put(r.ctx, "large", make([]byte, 800_000))
+	if moves := client.Conn().Stats().Reconnects; err != nil || moves != 0 {
+		t.Errorf("error %v after %d reconnects", err, moves)
+	}
+}

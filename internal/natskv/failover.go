@@ -4,13 +4,18 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/natskv/dial"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
 	pingTimeout = 500 * time.Millisecond
+
+	// uploadGrace covers the end of an upload after the last check that saw it, and the replies that waited behind it.
+	uploadGrace = 2 * time.Second
 
 	// A connection may be reconnected reconnectBurst times in a row, and then once per reconnectInterval. The burst
 	// exceeds the size of a cluster, because a load balancer may pick the same server several times.
@@ -79,7 +84,7 @@ func (a attempt) failover(ctx context.Context, err error, persistent bool) (move
 	case HasCode(err, CodeUnavailable):
 	case Denied(err), !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, ErrInterrupted):
 		return false
-	case a.serving(), !persistent && a.answersPing(ctx), persistent && a.behindTransfer(ctx):
+	case a.serving(), a.behindUpload(ctx), !persistent && a.answersPing(ctx), persistent && a.behindTransfer(ctx):
 		return false
 	}
 	return a.moved() || ctx.Err() == nil && c.IsConnected() && c.Reconnect()
@@ -101,6 +106,22 @@ func (a attempt) behindTransfer(ctx context.Context) bool {
 	began, meanwhile := time.Now(), a.conn.Traffic()
 	return a.answersPing(ctx) && meanwhile.Bulk() && time.Since(began) > pingTimeout/2
 }
+
+// behindUpload reports whether requests wait behind the connection's own output, or have just done so. That output is
+// moving, but takes longer than pingTimeout to arrive. On another server, it would be lost with an unknown outcome.
+func (a attempt) behindUpload(ctx context.Context) bool {
+	last := Shared[lastUpload](a.conn.Conn)
+	if queued, before := dial.Output(a.conn.Conn); queued-before >= bulkBytes && loop.Sleep(ctx, pingTimeout) {
+		if _, after := dial.Output(a.conn.Conn); before < after && after < queued {
+			last.Store(new(time.Now()))
+		}
+	}
+	at := last.Load()
+	return at != nil && time.Since(*at) < uploadGrace
+}
+
+// lastUpload is when behindUpload last saw a connection's output move.
+type lastUpload struct{ atomic.Pointer[time.Time] }
 
 // answersPing also accepts any other bytes, because the answer cannot overtake a large message.
 func (a attempt) answersPing(ctx context.Context) bool {

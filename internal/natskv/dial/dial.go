@@ -62,6 +62,19 @@ func Received(nc *nats.Conn) (bytes uint64, ok bool) {
 	return d.received.Load(), true
 }
 
+// Output returns how many bytes nc has written to its current socket, and how many of those its server's host has
+// acknowledged. Both are 0 if nc has no watchdog. Like Received, it does not take the connection's lock.
+func Output(nc *nats.Conn) (submitted, delivered int64) {
+	replacing.RLock()
+	d, ok := nc.Opts.CustomDialer.(*dialer)
+	replacing.RUnlock()
+	if !ok || d.watched.Load() == nil {
+		return 0, 0
+	}
+	s := d.watched.Load()
+	return s.submitted.Load(), s.delivered()
+}
+
 // dialer is a nats.CustomDialer.
 type dialer struct {
 	options    *nats.Options
@@ -70,6 +83,7 @@ type dialer struct {
 	prepared   *prepared         // nil if the dialer is installed
 	received   atomic.Uint64
 	last       atomic.Pointer[string] // the address that answered last
+	watched    atomic.Pointer[socket] // the last one that has logged in
 
 	mu struct {
 		sync.Mutex

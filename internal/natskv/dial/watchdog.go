@@ -59,6 +59,7 @@ func (s *socket) watch() {
 	defer w.mu.Unlock()
 	w.mu.timer = time.AfterFunc(0, w.run)
 	s.watchdog.Store(w)
+	d.watched.Store(s)
 }
 
 func (w *watchdog) now() time.Duration { return time.Since(w.began) }
