@@ -80,12 +80,10 @@ export class Core extends BucketApi {
   }
 
   override admit<T>(load: Load, deadline: Deadline, send: () => Promise<T>): Promise<T> {
-    const sendIfConnected = async () => {
-      if (!this.link.connected) await this.link.ready(deadline.left, deadline.signal);
-      deadline.signal?.throwIfAborted();
-      return send();
-    };
-    return load.reads > 0 || load.writes ? this.#gate.pass(load, deadline, sendIfConnected) : sendIfConnected();
+    const { signal } = deadline;
+    if (signal?.aborted) return Promise.reject(signal.reason);
+    if (load.reads > 0 || load.writes) return this.#gate.pass(load, deadline, send);
+    return this.link.connected ? send() : this.link.ready(deadline.left, signal).then(send);
   }
 
   /**

@@ -1,8 +1,8 @@
 // Bounds a bucket's requests in flight, so that a burst waits in the client.
 import type { Link } from "./link.js";
 import type { Load } from "./portable/api.js";
-import { Unavailable } from "./portable/errors.js";
-import { Deadline } from "./portable/options.js";
+import { Unavailable, unlessAborted } from "./portable/errors.js";
+import type { Deadline } from "./portable/options.js";
 
 /** A server disconnects a client whose unread replies exceed max_pending, which is 64 MiB by default. */
 const replyBytesMax = 32 << 20;
@@ -11,12 +11,12 @@ const readsMax = 256;
 /** A stopping server keeps 1,024 replies for a client that is moving. */
 const writesMax = 700;
 
-const recheckInterval = 100;
-
 interface Waiter {
   load: Load;
+  end: number;
   /** start sends the request. It is undefined once the waiter has left the queue. */
   start?(): void;
+  fail(error: unknown): void;
   next?: Waiter;
 }
 
@@ -31,7 +31,7 @@ export class Gate {
 
   constructor(readonly link: Link) {}
 
-  /** pass calls `send` when the link is connected and has room. */
+  /** pass calls `send`, which must not throw, when the link is connected and has room. */
   pass<T>(load: Load, deadline: Deadline, send: () => Promise<T>): Promise<T> {
     return !this.#first && this.#fits(load) ? this.#run(load, send) : this.#queue(load, deadline, send);
   }
@@ -46,45 +46,46 @@ export class Gate {
     this.#last = undefined;
   }
 
-  /** queue waits like a sent request, so a large message in transit extends the deadline. */
-  async #queue<T>(load: Load, deadline: Deadline, send: () => Promise<T>): Promise<T> {
-    const waiter: Waiter = { load };
-    let sent: Promise<T> | undefined;
-    const started = new Promise<void>((resolve) => {
-      waiter.start = () => {
+  /** expire fails the waiters whose time is up. As for a sent request, a large message in transit extends that time. */
+  expire(): void {
+    for (let waiter = this.#first; waiter; waiter = waiter.next) {
+      if (!waiter.start || !this.link.overdue(waiter.end)) continue;
+      waiter.fail(this.link.connected ? new Unavailable("earlier requests are still unanswered") : this.link.outage());
+    }
+    this.advance();
+  }
+
+  #queue<T>(load: Load, { end, signal }: Deadline, send: () => Promise<T>): Promise<T> {
+    let waiter!: Waiter;
+    const result = new Promise<T>((resolve, reject) => {
+      const start = () => {
         waiter.start = undefined;
-        sent = this.#run(load, send);
-        sent.catch(() => {}); // It is awaited a few microtasks later.
-        resolve();
+        this.#run(load, () => signal?.aborted ? Promise.reject(signal.reason) : send()).then(resolve, reject);
       };
+      const fail = (error: unknown) => {
+        if (waiter.start) reject(error); // A sent request reports its own outcome.
+        waiter.start = undefined;
+      };
+      waiter = { load, end, start, fail };
     });
+    if (signal) unlessAborted(result, signal).catch(waiter.fail);
     if (this.#last) this.#last.next = waiter;
     this.#last = waiter;
     this.#first ??= waiter;
-    try {
-      for (let limit = deadline; !await limit.wait(started); limit = new Deadline({ timeout: recheckInterval, signal: deadline.signal })) {
-        if (this.link.overdue(deadline.end)) throw this.link.connected ? new Unavailable("earlier requests are still unanswered") : this.link.outage();
-      }
-    } catch (error) {
-      waiter.start = undefined;
-      this.advance();
-      if (!sent) throw error;
-    }
-    return sent!;
+    return result;
   }
 
-  async #run<T>(load: Load, send: () => Promise<T>): Promise<T> {
-    let answered = false;
+  #run<T>(load: Load, send: () => Promise<T>): Promise<T> {
     this.#count(load, 1);
-    try {
-      const result = await send();
-      answered = true;
-      return result;
-    } finally {
-      this.#count(load, -1);
-      if (load.reads > 0) this.#resize(load, answered);
-      this.advance();
-    }
+    const result = send();
+    result.then(() => this.#leave(load, true), () => this.#leave(load, false));
+    return result;
+  }
+
+  #leave(load: Load, answered: boolean): void {
+    this.#count(load, -1);
+    if (load.reads > 0) this.#resize(load, answered);
+    this.advance();
   }
 
   #resize({ reads }: Load, answered: boolean): void {

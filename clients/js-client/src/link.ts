@@ -235,6 +235,7 @@ export class Link implements Connection {
     if (this.watchdog?.check(time, paused) || paused) this.#busyAt = time; // After a pause, replies may be waiting in the socket.
     if (this.watchdog?.hung(time)) this.reconnect().catch(() => {}); // The next request reports a closed connection.
     this.#dropRetired();
+    for (const gate of this.#gates.values()) gate.expire();
     for (const [denied, { count, error }] of this.#denials) {
       // The denial omits the server's own domain.
       const matches = ({ subject }: Pending) => [subject, subject.replace(domain, "$JS.API."), subject.replace(domain, "")].includes(denied);
