@@ -76,7 +76,7 @@ test_js() (
     ln -s "$modules"/{express,express-session,express-rate-limit,keyv,keyv-6,@keyv,vitest} node_modules
     cp -R "$root/clients/js-client/test" "$root/clients/testdata" .
     echo "clients: Node.js $(node --version) with $transport"
-    served js node --test --test-reporter=spec test/{,*/}*.test.mjs
+    served js node --test --test-concurrency=4 --test-reporter=spec test/{,*/}*.test.mjs
     PATH=$root/bin/node/bin:$PATH
   done
   served js node "$modules/vitest/vitest.mjs" run --config test/vitest.config.mjs
