@@ -89,7 +89,7 @@ class EventFeed extends Feed {
     const { revision, value } = stored;
     const initial = !this.resumed && revision <= this.began;
     if (!initial) {
-      // An expiry that leaves a marker may also be reported as a removal.
+      // The expiry of a value from an old release is reported both as a removal and by its marker.
       this.#flush(revision, value ? undefined : key);
       this.advance(revision);
       backlog.loaded = true;

@@ -155,8 +155,10 @@ it("obeys each timeout and signal, on a hung server and without one", async (t) 
 });
 
 it("lets a transaction's function outlast the timeout", async (t) => {
-  const { b } = await fresh(t);
-  assert.equal(await b.update((tx) => sleep(2500).then(() => tx.add("slow")), { timeout: 2000 }), 1);
+  const { b, admin: { nc } } = await fresh(t);
+  const publish = nc.publish.bind(nc);
+  t.mock.method(nc, "publish", (...message) => setTimeout(publish, 200, ...message));
+  assert.equal(await b.update((tx) => sleep(3500).then(() => tx.add("slow")), { timeout: 3000 }), 1);
 });
 
 it("tells a lost lock from a conflict of a fenced put", async (t) => {

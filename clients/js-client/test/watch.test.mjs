@@ -34,6 +34,15 @@ describe("a watch", { concurrency: true, timeout: 120_000 }, () => {
     assert.deepEqual(await rest, []);
   });
 
+  it("reports an expiry by the bucket's TTL once", async (t) => {
+    const b = await (await client(t, "admin")).bucket("aging", { create: true, ttl: 1000, history: 2 });
+    const watch = await b.watch();
+    await b.put("a", "1");
+    assert.deepEqual(await take(watch, 2), ["put a 1", "expire a"]);
+    await b.put("b", "1");
+    assert.deepEqual(await take(watch, 1), ["put b 1"]);
+  });
+
   it("reports an expiry that leaves no marker, in its place", async (t) => {
     const { admin, api } = await fresh(t);
     await api("STREAM.CREATE.KV_unmarked", { name: "KV_unmarked", subjects: ["$KV.unmarked.>"], max_msgs_per_subject: 1, max_age: 1e9, allow_direct: true });
