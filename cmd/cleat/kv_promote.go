@@ -3,7 +3,9 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -74,15 +76,50 @@ func (b *bucketFlags) inheritKeyTTLs(cfg *jetstream.StreamConfig, origin api.Ori
 	}
 }
 
-// noteOriginTTLs warns if a promoted mirror may keep keys for longer than its origin did.
+// noteOriginTTLs warns if a promoted mirror cannot take over its origin's settings for TTLs.
 func noteOriginTTLs(bucket string, before *jetstream.StreamInfo, cfg *jetstream.StreamConfig, origin api.OriginRules) {
 	if before.Config.Mirror != nil && before.State.Msgs > 0 && origin == (api.OriginRules{}) && cfg.SubjectDeleteMarkerTTL == 0 {
 		note(fmt.Sprintf("warning: the origin has not reported its settings; if it had --marker-ttl or --keep-ttl, give them to %s too", bucket))
 	}
-	if origin.MaxAge > 0 && (cfg.MaxAge == 0 || cfg.MaxAge > origin.MaxAge) {
-		note(fmt.Sprintf("warning: keys expired after %v in the origin, but do not in %s; to change that: %s", origin.MaxAge, bucket,
-			cli.Words("cleat", "kv", "edit", bucket, "--ttl", origin.MaxAge.String())))
+}
+
+// promotedTTL returns the TTL that a mirror must have after its promotion: that of --ttl, or else no more than its origin's.
+func (b *bucketFlags) promotedTTL(cfg *jetstream.StreamConfig, origin api.OriginRules) time.Duration {
+	if cli.Changed(b.set, "ttl") {
+		return cfg.MaxAge
 	}
+	return origin.Shorter(cfg.MaxAge)
+}
+
+// withExplicitTTL returns the update to send. The server gives a promoted mirror its origin's TTL unless the update changes
+// the TTL, so a --ttl that repeats the current one is first sent as a longer one. setPromotedTTL corrects it.
+func (b *bucketFlags) withExplicitTTL(cfg jetstream.StreamConfig, before *jetstream.StreamInfo, origin api.OriginRules) jetstream.StreamConfig {
+	if cli.Changed(b.set, "ttl") && cfg.MaxAge == before.Config.MaxAge && origin.Shorter(cfg.MaxAge) != cfg.MaxAge {
+		cfg.MaxAge = api.DurationMax
+	}
+	return cfg
+}
+
+var errTTLIsSet = errors.New("the bucket has that TTL")
+
+// setPromotedTTL sets the TTL of a promoted mirror, unless the promotion has done so.
+func (r *clientRun) setPromotedTTL(ctx context.Context, bucket string, ttl time.Duration, origin api.OriginRules) error {
+	if origin.MaxAge == 0 {
+		return nil
+	}
+	err := r.API().EditBucket(ctx, bucket, func(current *jetstream.StreamInfo) (jetstream.StreamConfig, error) {
+		cfg := current.Config
+		if cfg.MaxAge == ttl {
+			return cfg, errTTLIsSet
+		}
+		cfg.MaxAge, cfg.Duplicates = ttl, min(cfg.Duplicates, duplicateWindow(ttl))
+		return cfg, nil
+	})
+	if err == nil || errors.Is(err, errTTLIsSet) {
+		return nil
+	}
+	return cli.WithHints(fmt.Errorf("%s is no longer a mirror, but its TTL is not set: %w", bucket, err),
+		"continue with: "+r.Target.Command("cleat", "kv", "edit", bucket, "--no-mirror", "--ttl", ttl.String()))
 }
 
 // touchedRecord is the output of `kv touch --moved`.

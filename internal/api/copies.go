@@ -1,6 +1,9 @@
 package api
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // MetadataDeadlines set to "true" makes a consumer deliver each message with its exact deadline; see
 // header.WithDeadline. A feed then also reports the bucket's OriginRules. Servers before 0.10 ignore it.
@@ -21,6 +24,11 @@ type OriginRules struct {
 	MarkerTTL  time.Duration `json:"marker_ttl,omitempty"`
 	MaxAge     time.Duration `json:"max_age,omitempty"`
 	History    int64         `json:"history,omitempty"`
+}
+
+// Shorter returns the shorter of the origin's TTL and a mirror's own. 0 stands for none.
+func (r OriginRules) Shorter(own time.Duration) time.Duration {
+	return min(cmp.Or(own, r.MaxAge), cmp.Or(r.MaxAge, own))
 }
 
 // RulesOf returns the rules that a configuration shows.

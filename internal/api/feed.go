@@ -89,6 +89,9 @@ type Missed struct {
 	Seqs    SeqSpan   `json:"seqs"`             // the origin's revisions; after the last one, the copy is exact again
 	Time    time.Time `json:"time"`             // when the latest gap was found
 	Deletes time.Time `json:"deletes,omitzero"` // likewise, for a gap in which a source may have missed a key's last marker
+
+	// Expired is set if a mirror has ended these revisions by a TTL that its origin had raised meanwhile.
+	Expired bool `json:"expired,omitempty"`
 }
 
 // Unresolved returns the part of m that still affects a bucket and that its operator has not accepted, or nil. m may be
@@ -96,7 +99,7 @@ type Missed struct {
 func (m *Missed) Unresolved(c *StreamConfig, now time.Time) *Missed {
 	accepted, _ := time.Parse(time.RFC3339, c.Metadata[MetadataAcceptMissed]) // It is valid or absent.
 	switch {
-	case m == nil || m.Deletes.After(accepted):
+	case m == nil, m.Deletes.After(accepted), m.Expired && m.Time.After(accepted):
 		return m
 	case m.Time.After(accepted) && (c.MaxMsgsPerSubject != 1 || c.Retain() > 0 && now.Sub(m.Time) < c.Retain()):
 		return &Missed{Seqs: m.Seqs, Time: m.Time}

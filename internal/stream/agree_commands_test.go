@@ -118,6 +118,7 @@ var commandGenerators = map[Kind]commandGenerator{
 		}
 		return f.Encode()
 	}},
+	KindOutage: {1, roleMirror, func(g *logGenerator) []byte { return Outage{TTL: time.Second, First: g.last}.Encode() }},
 	KindOrigin: {3, roleMirror | roleSource | roleRestoring, func(g *logGenerator) []byte {
 		rules := api.OriginRules{KeyEndFrom: g.Uint64N(3), KeyTTLs: g.oneIn(2), KeepTTL: g.oneIn(2), MarkerTTL: oneOf(g, 0, time.Second), History: 3}
 		return EncodeOrigin(generatedOrigin.Key(), Origin{Rules: rules, CatchUp: oneOf(g, 0, g.last+10)})

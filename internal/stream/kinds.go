@@ -155,6 +155,8 @@ const (
 	//
 	//	| amount 8, big endian | flags 1 | zeros 11 |
 	KindTimedIncrement Kind = 120
+
+	KindOutage Kind = 130 // replace a mirror's record of an outage: | JSON of Outage |
 )
 
 // kindRow holds the rules of one kind of command. Only name and apply are required. By default, a command is subject to
@@ -329,6 +331,8 @@ func init() {
 		KindTouch: {name: "Touch", format: 18, messages: oneMessage, scope: itsKey, growth: touchGrowth,
 			apply: decoded(decodePublish, (*apply).touch)},
 
+		KindOutage: {name: "Outage", format: 19, work: cheap, stores: never, scope: noKeys, urgency: Immediate,
+			apply: (*apply).applyOutage},
 		KindTimedIncrement: {name: "TimedIncrement", format: 19, messages: oneMessage, scope: itsKey,
 			apply: decoded(decodePublish, (*apply).timedIncrement)},
 	}

@@ -85,6 +85,7 @@ func exampleCommands() [][]byte {
 		withUndoBudget(1, EncodeExpire()),
 		EncodeTouch(key, nil, true),
 		EncodeShortTTLs(),
+		Outage{TTL: 1, First: 2, Written: 3}.Encode(),
 		EncodeTimedIncrement(key, nil, -2, api.IncrementOptions{KeepExpiry: true, MustExist: true}),
 	}
 }

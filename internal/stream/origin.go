@@ -27,6 +27,7 @@ type Origin struct {
 type originRecord struct {
 	Origin
 	Omitted *CopyGap `json:"omitted,omitempty"` // covers every catch-up of a mirror, which leaves out superseded values
+	Outage  Outage   `json:"outage,omitzero"`
 }
 
 type originCommand struct {
@@ -90,7 +91,7 @@ func (s *Stream) Rules() (r api.OriginRules) {
 	r = api.RulesOf(&set.Config)
 	r.KeyEndFrom, r.KeyTTLs = cmp.Or(r.KeyEndFrom, set.Lifetimes.KeyEndFrom), s.HasKeyTTLs()
 	if o := set.Lifetimes.Origin; o != nil && set.Config.Mirror != nil {
-		r.KeyTTLs, r.KeepTTL, r.MarkerTTL, r.MaxAge = r.KeyTTLs || o.KeyTTLs, o.KeepTTL, o.MarkerTTL, cmp.Or(r.MaxAge, o.MaxAge)
+		r.KeyTTLs, r.KeepTTL, r.MarkerTTL, r.MaxAge = r.KeyTTLs || o.KeyTTLs, o.KeepTTL, o.MarkerTTL, o.Shorter(r.MaxAge)
 	}
 	return r
 }

@@ -39,6 +39,11 @@ func (g *Group) stoppedCopies() (all []string) {
 // missedAdvice describes what a bucket's mirror or source has missed for good, and what resolves it.
 func (g *Group) missedAdvice(c *api.StreamSourceInfo) string {
 	m := c.Missed
+	if m.Expired {
+		return fmt.Sprintf("lacks keys between revisions %d and %d, because the origin's TTL was raised while the mirror was cut off; "+
+			"write them again in the origin, or create the mirror again; to accept the loss: %s",
+			m.Seqs.First(), m.Seqs.Last(), acceptCommand(g.Stream, m.Time))
+	}
 	effect := "its past is incomplete and may hold values that were purged"
 	if !m.Deletes.IsZero() {
 		effect = "it may keep keys that were deleted or purged"

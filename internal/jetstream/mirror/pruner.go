@@ -36,6 +36,11 @@ type pruner struct {
 	c    *copier
 	wake chan struct{}
 
+	// Owned by the pruner's goroutine.
+	rulesDue             time.Time
+	watching, ttlChecked bool // see watchOutages
+	outages              sync.WaitGroup
+
 	mu struct {
 		sync.Mutex
 		gap     uint64 // newest missing sequence that no comparison has covered; 0 if there is none
@@ -107,7 +112,10 @@ func (p *pruner) run() {
 	var recheck time.Time // zero if none is due
 	var retry time.Duration
 	var poll removalPoll
+	defer p.outages.Wait()
 	for {
+		p.pollRules()
+		p.watchOutages()
 		p.mu.Lock()
 		gap, origin, limit := p.mu.gap, p.mu.origin, p.mu.current
 		first := gap != 0 && gap <= limit

@@ -37,6 +37,7 @@ type Options struct {
 type Cluster interface {
 	Stream(account, name string) *cluster.Stream
 	Meta() *meta.Machine
+	Understands(format int) bool
 }
 
 // Service runs the copiers of all streams.

@@ -1,9 +1,11 @@
 package mirror
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
@@ -161,6 +163,7 @@ func (s *Stream) Describe(info *api.StreamInfo) {
 			if terms, _ := m.Origin(o.Key()); terms.Rules != (api.OriginRules{}) {
 				i.Rules = &terms.Rules
 			}
+			i.Missed = cmp.Or(m.Outage(o.Key()).Lacks(m.OriginTTL(), s.stream.LogTime()).Unresolved(cfg, time.Now()), i.Missed)
 		}
 		if cfg.Mirror != nil {
 			info.Mirror = i

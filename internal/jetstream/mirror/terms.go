@@ -3,12 +3,14 @@ package mirror
 import (
 	"cmp"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // A mirror ends keys by itself while its origin is away, so it needs each message's deadline and the origin's rules. cleat
@@ -22,6 +24,11 @@ type terms struct {
 
 	proposed stream.Origin
 	recorded bool // the destination has a record, or is about to
+
+	// The pruner shares these. It polls an origin that reports no rules, because a request that is denied would delay the copy.
+	unreported atomic.Bool
+	polled     atomic.Pointer[api.OriginRules] // not yet taken by a turn
+	polledAt   atomic.Int64                    // when the last answered request was sent, in Unix nanoseconds
 }
 
 // followsTerms reports whether a bucket copies a bucket.
@@ -50,6 +57,12 @@ func (c *copier) followTerms(pg *page) error {
 	t.rules = *cmp.Or(pg.rules, &t.rules)
 	for i := range pg.events {
 		t.rules = *cmp.Or(pg.events[i].Rules, &t.rules)
+	}
+	if unreported := c.pruner != nil && !c.originReportsTerms(); t.unreported.Swap(unreported) != unreported {
+		loop.Wake(c.pruner.wake)
+	}
+	if polled := t.polled.Swap(nil); polled != nil && polled.MaxAge != t.rules.MaxAge {
+		t.rules = *polled
 	}
 	if !c.followsTerms() || len(pg.msgs) == 0 && (!c.mirror || c.follow != nil) {
 		return nil
@@ -82,6 +95,41 @@ func (c *copier) askForRules(pg *page) error {
 		t.nextAsk = time.Now().Add(pollBlind) // The request may be denied, and then delays the copy each time.
 	}
 	return nil
+}
+
+// pollRules reads the TTL of an origin that reports no rules. It asks often enough that a TTL which was raised before an
+// outage is seldom outdated.
+func (p *pruner) pollRules() {
+	t, now := &p.c.terms, time.Now()
+	if p.c.hasError() && t.polledAt.Load() != 0 {
+		p.rulesDue = now
+	}
+	if !t.unreported.Load() || p.c.hasError() || now.Before(p.rulesDue) {
+		return
+	}
+	info := p.c.originInfo()
+	switch {
+	case info == nil && t.polledAt.Load() == 0:
+		p.rulesDue = now.Add(pollBlind)
+	case info == nil:
+		p.rulesDue = now.Add(pollMin)
+	case info.Config.Retention != api.LimitsRetention:
+		p.rulesDue = now.Add(pollBlind) // Its mirror is meant to keep what it removes.
+	default:
+		p.rulesDue = now.Add(min(max(cmp.Or(info.Config.MaxAge/10, pollMax), pollMin), pollMax))
+		t.polled.Store(new(api.RulesOf(&info.Config)))
+		t.polledAt.Store(now.UnixNano())
+		p.c.kick()
+	}
+}
+
+// confirmedRules reports whether the destination has had the time to record the rules of an origin that is back since the
+// given time.
+func (c *copier) confirmedRules(back time.Time) bool {
+	if t := &c.terms; t.unreported.Load() {
+		return t.polledAt.Load() >= back.Add(outageSettles).UnixNano() && t.polled.Load() == nil && c.quiet()
+	}
+	return time.Since(back) >= outageSettles
 }
 
 func (c *copier) impliedDeadline(m *storage.Message) int64 {
