@@ -2,6 +2,7 @@ package stream
 
 import (
 	"encoding/binary"
+	"math"
 
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -29,4 +30,34 @@ func Foreign(r storage.Reader, seq uint64) bool {
 		return true
 	}
 	return seq > r.State().LastSeq
+}
+
+// JumpAfter returns the last skipped revision of the latest jump that passes over at least size revisions from the given
+// one on, or 0. A mirror has the jumps of its origin too. Any goroutine may call it, also inside View.
+func (s *Stream) JumpAfter(from, size uint64) (end uint64) {
+	if s.engine.State().LastSeq < from+size-1 {
+		return 0
+	}
+	note := func(after, through uint64) {
+		if first := max(after+1, from); through >= first && through-first+1 >= size {
+			end = max(end, through)
+		}
+	}
+	if b, _ := s.engine.Aux(auxUnissued); len(b) == 16 {
+		note(binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]))
+	}
+	h := s.lineage.Load().History
+	if mirror := s.Config().Mirror; mirror != nil {
+		f, _ := s.Followed(mirror.Key()) // A failed read stops the replica.
+		h = f.History
+	}
+	if h == nil {
+		return end
+	}
+	inherited := uint64(math.MaxUint64) // the last revision that the stream has from the ancestor
+	for _, epoch := range h.Line() {
+		note(epoch.Branch, min(epoch.Branch+epoch.Skipped, inherited))
+		inherited = min(inherited, epoch.Branch)
+	}
+	return end
 }

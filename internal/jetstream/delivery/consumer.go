@@ -30,6 +30,8 @@ type Consumer struct {
 	acknowledged bool // its ack policy is not none
 	paced        bool // it reads a bucket without acknowledgements; see pace.go
 
+	foreignMirror bool // see feedsForeignMirror
+
 	binds func(subject, queue string) bool // reports whether a push consumer has a subscriber
 
 	class   broker.Class // of its deliveries
@@ -242,6 +244,9 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	}
 	if briefOnly && (!c.machine.Brief(t.Reader) || !c.removals.Brief()) {
 		return d, false
+	}
+	if c.facesJump() {
+		return turnResult{expired: true}, true
 	}
 	t.Interest = c.binds
 	if c.machine.IsPull() {

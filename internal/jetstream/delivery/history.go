@@ -22,9 +22,12 @@ import (
 // server ended the client's watch when the old bucket was deleted (see orphans).
 
 // CheckHistory detects a watcher that resumes at a revision of an earlier incarnation of the bucket. It changes cfg so
-// that the watcher starts over with the current values, or returns an error if the bucket has strict resumes. source
-// must contain every acknowledged write. by may be nil.
+// that the watcher starts over with the current values, or returns an error if the bucket has strict resumes. It also
+// refuses a mirror on nats-server that would cross a jump. source must contain every acknowledged write. by may be nil.
 func (s *Set) CheckHistory(source *stream.Stream, by *broker.Client, cfg *api.ConsumerConfig) *api.Error {
+	if refused := s.refuseForeignMirror(source, cfg); refused != nil {
+		return refused
+	}
 	if _, bucket := kv.BucketName(s.group.Name()); !bucket || !FailsOver(cfg) || !consumer.IsWatcher(cfg) {
 		return nil
 	}

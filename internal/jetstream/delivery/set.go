@@ -42,6 +42,7 @@ type Set struct {
 	ahead       atomic.Bool   // a consumer may have made progress that is missing from the log
 	reconciled  atomic.Uint64 // registry version at the last reconciliation
 	limitLogged atomic.Int64  // when the consumer limit was last logged
+	jumpLogged  atomic.Int64  // likewise, for refuseForeignMirror
 
 	// wakes collects the consumers to wake after the stream has applied the current change. inline holds the first few
 	// watchers, which run before the writer is acknowledged; see inlineMax.
@@ -292,7 +293,7 @@ func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Re
 	if s.Get(c.name) != nil {
 		return false
 	}
-	c.acknowledged = cfg.AckPolicy != api.AckNone
+	c.acknowledged, c.foreignMirror = cfg.AckPolicy != api.AckNone, feedsForeignMirror(cfg)
 	c.paced = !c.acknowledged && strings.HasPrefix(s.group.Name(), "KV_")
 	if c.paced {
 		c.class = watcherClass(cfg)

@@ -14,6 +14,9 @@ const sequenceJump = 1 << 32
 // takeOver recreates a watcher whose server was lost, at the last position that server announced. It does nothing if
 // another consumer now has the name. See failover.
 func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
+	if feedsForeignMirror(&w.Config) && jumpAhead(source, &w.Config, w.Start) != 0 {
+		return // The mirror asks for a new consumer, and is refused.
+	}
 	log := s.changeLog(source)
 	w.Config.Readable = w.Readable
 	replaced := w.Created != 0 && !source.Created().IsZero() && w.Created != source.Created().UnixNano()
