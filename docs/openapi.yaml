@@ -428,7 +428,7 @@ components:
       name: Last-Event-ID
       in: header
       description: Resume a watch after this revision, or after the last id of an event stream.
-      schema: {type: string, pattern: "^[0-9]+(-[0-9a-z]+(_[0-9]+)?)?$"}
+      schema: {type: string, pattern: "^[0-9]+(-[0-9a-z]+([_.][0-9]+)?)?$"}
     inbox:
       name: Cleat-Inbox-Prefix
       in: header

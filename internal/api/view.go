@@ -21,6 +21,7 @@ type View struct {
 type WatchStart struct {
 	View
 	MissedDeletes bool `json:"missed_deletes,omitempty"` // since the revision at which it resumes, keys may have gone
+	Removals      bool `json:"removals,omitempty"`       // it also reads the feed, in which each removal has ended its key's value
 }
 
 // View returns the value of MetadataView, and whether the consumer has a valid one.
@@ -30,4 +31,10 @@ func (c *ConsumerConfig) View() (v View, ok bool) {
 		return View{}, false
 	}
 	return v, true
+}
+
+// RemovesSilently reports whether a bucket's own settings let keys expire or be evicted without a marker.
+func (c *StreamConfig) RemovesSilently() bool {
+	evicts := c.Discard == DiscardOld && max(c.MaxBytes, c.MaxMsgs) > 0
+	return evicts || ((c.MaxAge > 0 || c.AllowMsgTTL) && c.SubjectDeleteMarkerTTL == 0)
 }

@@ -13,36 +13,44 @@ import (
 // An event's id is its revision. That does not identify a position in a bucket that was restored or recreated, so each
 // event is followed by a block with only an id, REVISION-HISTORY. An EventSource dispatches no event for that block,
 // but sends its id when it reconnects. Within the initial values, the id is REVISION-HISTORY_VIEW; see natskv.Position.
+// After a removal without a marker, it is REVISION-HISTORY.REMOVED, so that a resume does not repeat that removal.
 
 // resumeID returns the id-only block for a position.
 func (c *call) resumeID(at natskv.Position) string {
 	id := strconv.FormatUint(at.Revision, 10) + "-" + c.bucket.History.ID
 	if at.View > 0 {
 		id += "_" + strconv.FormatUint(at.View, 10)
+	} else if at.Removed > 0 {
+		id += "." + strconv.FormatUint(at.Removed, 10)
 	}
 	return "id: " + id + "\n\n"
 }
 
-// resumePoint returns the first revision that the request asks for, or 0 for the current values, and the view that it
-// continues. reset is set if the client's values are from an abandoned history of the bucket.
-func (c *call) resumePoint() (from, view uint64, reset bool, err error) {
+// resumePoint returns the options with which the request continues a watch. From is 0 for the current values. reset is set
+// if the client's values are from an abandoned history of the bucket.
+func (c *call) resumePoint() (o natskv.WatchOptions, reset bool, err error) {
 	text := c.r.Header.Get("Last-Event-ID")
 	if text == "" {
-		return 0, 0, false, nil
+		return o, false, nil
 	}
-	position, viewText, inView := strings.Cut(text, "_")
+	position, removedText, afterRemoval := strings.Cut(text, ".")
+	position, viewText, inView := strings.Cut(position, "_")
 	revision, history, named := strings.Cut(position, "-")
 	last, err := strconv.ParseUint(revision, 10, 64)
 	if err == nil && inView {
-		view, err = strconv.ParseUint(viewText, 10, 64)
+		o.View, err = strconv.ParseUint(viewText, 10, 64)
 	}
-	if err != nil || last == math.MaxUint64 {
-		return 0, 0, false, failf(http.StatusBadRequest, "invalid Last-Event-ID %q: use the last id of the event stream", text)
+	if err == nil && afterRemoval {
+		o.Removed, err = strconv.ParseUint(removedText, 10, 64)
 	}
-	if reset, err = c.checkHistory(max(last, view), history, named); reset || err != nil {
-		return 0, 0, reset, err
+	if err != nil || (afterRemoval && !named) || last == math.MaxUint64 {
+		return o, false, failf(http.StatusBadRequest, "invalid Last-Event-ID %q: use the last id of the event stream", text)
 	}
-	return last + 1, view, false, nil
+	if reset, err = c.checkHistory(max(last, o.View), history, named); reset || err != nil {
+		return natskv.WatchOptions{}, reset, err
+	}
+	o.From = last + 1
+	return o, false, nil
 }
 
 // checkHistory decides whether a client that has seen a history up to a revision must start over. named is false if it

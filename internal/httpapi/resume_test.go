@@ -89,3 +89,47 @@ func TestResumeWhileTheBucketIsReplaced(t *testing.T) {
 		}
 	}
 }
+
+// awaitPurges reads an event stream until it has had the given number of PURGE events, and the id that follows the last.
+func awaitPurges(lines *bufio.Scanner, n int) (text, id string) {
+	for lines.Scan() {
+		text += lines.Text() + "\n"
+		if last, ok := strings.CutPrefix(lines.Text(), "id: "); ok && strings.Count(text, `"PURGE"`) == n {
+			return text, last
+		}
+	}
+	return text, ""
+}
+
+func TestWatchShowsAnExpiryOnce(t *testing.T) {
+	s := newSite(t, "")
+	s.want(200, "", "PUT B/deleted 1")
+	s.want(200, "", "DELETE B/deleted")
+	s.want(200, "", "PUT B/first 1")
+	r := must(s.send("GET B?watch=true"))
+	defer r.Body.Close()
+
+	// The response ends when the bucket gets a TTL, so that the client resumes with a watch that sees expiries.
+	must(s.js.UpdateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", TTL: time.Second}))
+	awaitPurges(bufio.NewScanner(r.Body), 1)
+	s.want(200, "", "PUT B/deleted 2")
+	s.want(200, "", "DELETE B/deleted")
+	s.want(200, "", "PUT B/first 2")
+	r = must(s.send("GET B?watch=true"))
+	defer r.Body.Close()
+	text, id := awaitPurges(bufio.NewScanner(r.Body), 1)
+	if !strings.Contains(text, `{"key":"first","revision":6,"operation":"PURGE"`) {
+		t.Fatalf("the watch has not shown the expiry:\n%s", text)
+	}
+	if text, _ := s.initial("Last-Event-ID: " + id); strings.Contains(text, "data:") {
+		t.Errorf("a resume after %s repeats:\n%s", id, text)
+	}
+
+	s.want(200, "", "PUT B/second 1")
+	_, id = s.initial("Last-Event-ID: " + id)
+	time.Sleep(time.Second)
+	s.want(404, "", "GET B/second")
+	if text, _ := s.initial("Last-Event-ID: " + id); strings.Count(text, "data:") != 1 || !strings.Contains(text, `{"key":"second","revision":7,"operation":"PURGE"`) {
+		t.Errorf("a resume after %s has missed an expiry:\n%s", id, text)
+	}
+}

@@ -73,6 +73,7 @@ func (w *Watcher) feedStatus(m *nats.Msg) error {
 	}
 	if e.Seq == 1 {
 		f.start, f.began = e.Start, e.Revision
+		w.firstEvent(&e)
 	}
 	f.announced, f.removals, f.incomplete = e.Revision, append(f.removals, e.Keys...), f.incomplete || e.Incomplete
 	w.initial, w.settled = w.initial+1, e.Current

@@ -151,7 +151,7 @@ func (w *watch) apply(event string) {
 	}
 	if err := json.Unmarshal([]byte(event), &e); err != nil {
 		w.err = err
-	} else if e.Revision <= w.last {
+	} else if e.Revision < w.last || (e.Revision == w.last && e.Operation != "PURGE") { // An expiry has no revision of its own.
 		w.err = fmt.Errorf("revision %d follows %d without a reset", e.Revision, w.last)
 	}
 	w.last, w.values[e.Key] = e.Revision, watchedValue{value: e.Value}

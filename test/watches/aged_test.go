@@ -128,8 +128,6 @@ func TestAgedBuckets(t *testing.T) {
 	}
 }
 
-const missedDeletes = "may have missed deletes"
-
 func (u user) comeBack(away absentee) {
 	if e := u.httpWatch(">", away.all.lastID()); !e.reset || !maps.Equal(e.values, u.Values()) {
 		u.Errorf("an HTTP watch that has missed a delete gets %d of %d keys; reset: %t", len(e.values), len(u.Values()), e.reset)
@@ -138,7 +136,7 @@ func (u user) comeBack(away absentee) {
 		u.Errorf("an HTTP watch whose keys have not changed gets %+v", e)
 	}
 	check(away.tool.Signal(syscall.SIGCONT))
-	away.tool.AwaitLog(u.T, missedDeletes)
+	away.tool.AwaitLog(u.T, "PURGE")
 	u.Put(u.T, "mark", "back")
 	away.tool.AwaitLog(u.T, ": back")
 	away.tool.Kill()
@@ -181,7 +179,7 @@ func (u user) watches() {
 	saved := u.Changes[len(u.Changes)-1].Revision
 	want := []uint64{u.Put(u.T, "once.a", "2"), u.Put(u.T, "once.a", "3"), u.Delete(u.T, "once.b"), u.Put(u.T, "new.a", "end")}
 	tool.AwaitLog(u.T, ": end")
-	if strings.Contains(tool.Log(), missedDeletes) || strings.Count(tool.Log(), "once.a") != 3 {
+	if strings.Contains(tool.Log(), "may have missed deletes") || strings.Count(tool.Log(), "once.a") != 3 {
 		u.Errorf("kv watch has printed:\n%s", tool.Log())
 	}
 	w = must(u.KV.WatchAll(ctx, jetstream.ResumeFromRevision(saved+1)))

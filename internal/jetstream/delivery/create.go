@@ -57,7 +57,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 			view.hold(source, r, &spec, expired)
 		}
 		if _, asks := cfg.View(); asks {
-			start = &api.WatchStart{View: spec.View, MissedDeletes: spec.MissedDeletes(r)}
+			start = &api.WatchStart{View: spec.View, MissedDeletes: spec.MissedDeletes(r), Removals: cfg.FeedMode() != ""}
 		}
 		return spec
 	}, &cfg)

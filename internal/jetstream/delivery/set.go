@@ -43,6 +43,7 @@ type Set struct {
 	reconciled  atomic.Uint64 // registry version at the last reconciliation
 	limitLogged atomic.Int64  // when the consumer limit was last logged
 	jumpLogged  atomic.Int64  // likewise, for refuseForeignMirror
+	silent      atomic.Bool   // api.StreamConfig.RemovesSilently, as of the last call of Updated
 
 	// wakes collects the consumers to wake after the stream has applied the current change. inline holds the first few
 	// watchers, which run before the writer is acknowledged; see inlineMax.
@@ -80,11 +81,12 @@ func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
 func (s *Set) Updated() {
 	s.trackReplica()
 	s.trackStrictResume()
-	now := s.group.Machine()
+	now, silent := s.group.Machine(), s.group.Config().RemovesSilently()
+	becameSilent := s.silent.Swap(silent) != silent && silent
 	for _, c := range s.List() {
 		if c.source != now {
 			s.remove(c, consumer.EndLeader)
-		} else if s.watchesFormerOrigin(c) {
+		} else if s.watchesFormerOrigin(c) || (becameSilent && lacksFeed(c)) {
 			s.remove(c, consumer.EndDeleted)
 		}
 	}

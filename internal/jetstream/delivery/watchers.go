@@ -115,7 +115,7 @@ func (b *bucketLog) drop() {
 func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) (spec consumer.Spec, refused *api.Error) {
 	spec = consumer.Spec{Config: *cfg, Start: consumer.StartOf(r, cfg)}
 	config := s.group.Config()
-	feed := log != nil && cfg.FeedMode() != "" // It reports a gap to its reader, so it is never refused.
+	feed := log != nil && readsOnlyFeed(cfg) // It reports a gap to its reader, so it is never refused.
 	if !feed && (!consumer.IsWatcher(cfg) || log == nil && !config.StrictResume()) {
 		return spec, nil
 	}
@@ -152,11 +152,23 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 	return spec, refused
 }
 
+// readsOnlyFeed reports whether a consumer reads the feed, and is not a watcher that only adds its removals.
+func readsOnlyFeed(cfg *api.ConsumerConfig) bool {
+	return cfg.FeedMode() != "" && !comparesHistories(cfg)
+}
+
+// lacksFeed reports whether one of cleat's own watchers would miss the expiries of a bucket that has just got a TTL. Once it
+// is ended, its client resumes with the feed.
+func lacksFeed(c *Consumer) bool {
+	cfg := c.Config()
+	return c.pushWatcher && comparesHistories(&cfg) && cfg.FeedMode() == ""
+}
+
 // planResume is consumer.PlanResume for this bucket. An ordinary watcher never learns of an expiry without a marker, so it
 // does not receive such keys. Strict resumes, the feed and backups need every revision.
 func (s *Set) planResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) consumer.FeedStart {
 	start := consumer.PlanResume(r, log, cfg, from)
-	start.OmitExpired = !s.group.Config().StrictResume() && cfg.FeedMode() == "" && !cfg.WantsRemovals()
+	start.OmitExpired = !s.group.Config().StrictResume() && !readsOnlyFeed(cfg) && !cfg.WantsRemovals()
 	return start
 }
 

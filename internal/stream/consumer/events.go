@@ -53,7 +53,7 @@ func newEvents(r storage.Reader, spec *Spec) *events {
 		e.rules = spec.Replica.Rules
 	}
 	if from, since := e.start.From, cfg.FeedSince(); from > 0 && since <= e.at.After && spec.Delivered.Consumer == 0 {
-		e.at = changelog.RemovalCursor{After: max(from-1, since)}
+		e.at = changelog.RemovalCursor{After: max(from-1, since, spec.View.Revision)}
 	}
 	return e
 }
