@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"bytes"
 	"slices"
 	"time"
 
@@ -93,18 +94,8 @@ func (c consumerCall) listConsumers(p *api.Page, done func(infos []*api.Consumer
 	if cs == nil {
 		return
 	}
-	if set := c.svc.delivery.Of(cs); c.via != nil && set != nil {
-		// Every stream info counts the consumers of the other servers this way, and there may be a fleet of watchers.
-		n := set.Len()
-		if set.Ended() {
-			c.refuse(api.ErrUnavailable)
-			return
-		}
-		if q.Offset >= n {
-			p.Offset, p.Total = n, n
-			done([]*api.ConsumerInfo{}, nil)
-			return
-		}
+	if c.via != nil && bytes.Equal(c.body, countOnly) && c.reportCount(cs) {
+		return
 	}
 	c.consumersEverywhere(cs, string(c.body) == api.ListReplicated, func(infos []*api.ConsumerInfo, missing []string) {
 		if c.request.Owner != "" {

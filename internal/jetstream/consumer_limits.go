@@ -7,7 +7,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 )
 
@@ -61,21 +60,6 @@ func (c consumerCall) discountOtherTiers(cs *cluster.Stream, set *delivery.Set, 
 			c.limits.MaxConsumers += n
 		}
 	}
-}
-
-// countElsewhere passes to done the number of a stream's consumers on other servers, and the servers that did not answer.
-// The servers in skip are not asked, and count as silent.
-func (c *call) countElsewhere(cs *cluster.Stream, skip []uint64, done func(count int, silent []uint64)) {
-	c.gather(cs, skip, apiPrefix+"CONSUMER.NAMES."+cs.Name(), countOnly, func(all []forward.Outcome) {
-		count, answered := 0, []uint64{c.svc.cluster.ServerID()}
-		for _, o := range all {
-			var r api.ConsumerNamesResponse
-			if api.DecodeLenient(o.Body, &r) == nil {
-				count, answered = count+r.Total, append(answered, o.From)
-			}
-		}
-		done(count, slices.DeleteFunc(cs.Servers(), func(id uint64) bool { return slices.Contains(answered, id) }))
-	})
 }
 
 // atConsumerLimit refuses a creation, or calls recheck shortly if the count may be about to drop. A consumer that moves

@@ -100,6 +100,7 @@ func clusterRoutes() []route {
 		{subject: "STREAM.GONE.*", kind: "stream_gone_response", handle: func(c *call) { streamCall{c}.gone() }, decides: true, servers: true},
 		{subject: "STREAM.ASSIGNED.*", kind: "stream_assigned_response", handle: func(c *call) { streamCall{c}.assigned() }, decides: true, servers: true},
 		{subject: "STREAM.SETTLED.*", kind: "stream_info_response", handle: func(c *call) { streamCall{c}.settled() }, decides: true, reads: true, servers: true},
+		{subject: recountRoute + "*", kind: "stream_recount_response", handle: func(c *call) { streamCall{c}.recount() }, decides: true, servers: true},
 		{subject: "STREAM.PAGE.*", kind: "stream_page_response", handle: func(c *call) { streamCall{c}.page() }, servers: true},
 	}
 }

@@ -153,7 +153,8 @@ type hosted struct {
 	copies    *mirror.Stream
 	leases    *lease.Keeper
 
-	renewals renewalQueue // used on every server, not only on the leader
+	renewals    renewalQueue // used on every server, not only on the leader
+	remoteCount remoteCount
 
 	ready atomic.Bool // the parts have a configuration, and have subscribed
 	led   atomic.Bool // when LeaderChanged was called last

@@ -192,6 +192,12 @@ func (r *Requests) Ask(to uint64, account, subject string, body []byte, within t
 	r.send(peer.FlowRequests, peer.KindRequest, to, account, subject, body, within, done)
 }
 
+// Notify sends a request whose outcome does not matter. It precedes the requests that are later forwarded to that server
+// on the route.
+func (r *Requests) Notify(to uint64, route *Route, account, subject string) {
+	r.send(route.Flow(), peer.KindRequest, to, account, subject, nil, GatherTimeout, func(Outcome) {})
+}
+
 func (r *Requests) send(flow peer.Flow, kind peer.Kind, to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {
 	head := fields.AppendBytes(fields.AppendBytes(make([]byte, 8, 16+len(account)+len(subject)), account), subject)
 	end := requestCall(func(o Outcome) {

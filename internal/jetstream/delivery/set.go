@@ -35,6 +35,8 @@ type Set struct {
 
 	reserved map[string]int // create requests that count toward the limit, by name; guarded by mu
 
+	lenObservers lenObservers
+
 	reconciling sync.Mutex     // held while the consumers are reconciled with the registry
 	term        uint64         // in which the local replica leads, as of the last reconciliation; 0: it does not lead
 	source      *stream.Stream // the replica at the last reconciliation
@@ -125,6 +127,7 @@ func (s *Set) close() []*Consumer {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
+	s.lenObservers.notify()
 	return s.List()
 }
 
@@ -222,6 +225,7 @@ func (s *Set) List() []*Consumer { return sortedByName(s.unsorted()) }
 
 // add registers a consumer unless its name is taken.
 func (s *Set) add(c *Consumer) bool {
+	defer s.lenObservers.notify()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed || s.all[c.name] != nil {
@@ -267,6 +271,7 @@ func (s *Set) remove(c *Consumer, status string) {
 	}
 	s.mu.Unlock()
 	if had {
+		s.lenObservers.notify()
 		var out broker.Batch
 		c.endView(false)
 		c.end(&out, c.endStatus(status))
