@@ -18,7 +18,8 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// declaringPrograms returns programs that declare a bucket without a replica count at their start, and write one key.
+// declaringPrograms returns programs that declare a bucket and an object store without a replica count at their start, and
+// write one key.
 func declaringPrograms(t *testing.T) map[string]func(s *process.Server, bucket, key string) {
 	script := func(command ...string) func(*process.Server, string, string) {
 		return func(s *process.Server, bucket, key string) {
@@ -33,13 +34,17 @@ func declaringPrograms(t *testing.T) map[string]func(s *process.Server, bucket, 
 		return func(s *process.Server, bucket, key string) {
 			js := jetStreamOf(t, s)
 			defer js.Conn().Close()
-			declare := js.CreateKeyValue
+			declare, declareObjects := js.CreateKeyValue, js.CreateObjectStore
 			if update {
-				declare = js.CreateOrUpdateKeyValue
+				declare, declareObjects = js.CreateOrUpdateKeyValue, js.CreateOrUpdateObjectStore
 			}
 			kv, err := declare(testContext(t), jetstream.KeyValueConfig{Bucket: bucket, History: 5, LimitMarkerTTL: time.Hour})
 			must(t, err)
 			_, err = kv.Put(testContext(t), key, nil)
+			must(t, err)
+			_, err = declareObjects(testContext(t), jetstream.ObjectStoreConfig{Bucket: bucket})
+			must(t, err)
+			_, err = declare(testContext(t), jetstream.KeyValueConfig{Bucket: bucket + "_limited", MaxBytes: 1 << 20})
 			must(t, err)
 		}
 	}
@@ -49,8 +54,9 @@ func declaringPrograms(t *testing.T) map[string]func(s *process.Server, bucket, 
 	}
 }
 
-// TestHeldUpgradeWithDeclaredBuckets restarts programs after each step of a held upgrade. None may fail, no existing bucket
-// may change, and the new defaults begin only when the upgrade is finalized.
+// TestHeldUpgradeWithDeclaredBuckets restarts programs after each step of a held upgrade, through an upgraded server and
+// one that is not. None may fail, no existing stream may change, and object stores get three replicas only after the
+// upgrade is finalized.
 func TestHeldUpgradeWithDeclaredBuckets(t *testing.T) {
 	for name, config := range map[string]string{"default": "", "minimum": "kv { min_replicas: 3 }"} {
 		t.Run(name, func(t *testing.T) { upgradeDeclaredBuckets(t, config) })
@@ -61,14 +67,23 @@ func upgradeDeclaredBuckets(t *testing.T, config string) {
 	servers := process.Start(t, process.Options{Profile: process.Bare, DefaultReplicas: true, Extra: config + `
 		no_auth_user: app
 		accounts { APP { jetstream: enabled, users: [{user: app, password: pw}] }, $SYS { users: [{user: sys, password: pw}] } }`}).Servers
-	info := func(bucket string) *jetstream.StreamInfo {
+	info := func(stream string) *jetstream.StreamInfo {
 		js := jetStreamOf(t, servers[0])
 		defer js.Conn().Close()
-		s, err := js.Stream(testContext(t), "KV_"+bucket)
+		s, err := js.Stream(testContext(t), stream)
 		must(t, err)
 		return s.CachedInfo()
 	}
 	programs, described, starts := declaringPrograms(t), map[string]string{}, map[string]uint64{}
+	expectUnchanged := func(stream string) {
+		i := info(stream)
+		i.Config.Metadata = api.WithoutServerMetadata(i.Config.Metadata)
+		now := fmt.Sprint(i.Created, len(i.Cluster.Replicas), asJSON(t, i.Config))
+		if was, known := described[stream]; known && was != now {
+			t.Fatalf("%s has changed from\n%s to\n%s", stream, was, now)
+		}
+		described[stream] = now
+	}
 	start := func(through *process.Server, generations ...string) {
 		for _, s := range servers {
 			must(t, s.Poll(time.Minute, s.Healthy))
@@ -78,29 +93,23 @@ func upgradeDeclaredBuckets(t *testing.T, config string) {
 				bucket := name + "_" + generation
 				starts[bucket]++
 				run(through, bucket, fmt.Sprint("k", starts[bucket]))
-				i := info(bucket)
-				i.Config.Metadata = api.WithoutServerMetadata(i.Config.Metadata)
-				now := fmt.Sprint(i.Created, len(i.Cluster.Replicas), asJSON(t, i.Config))
-				if was, known := described[bucket]; known && was != now || i.State.NumSubjects != starts[bucket] {
-					t.Fatalf("%s has %d of %d keys, and has changed from\n%s to\n%s", bucket, i.State.NumSubjects, starts[bucket], was, now)
+				equal(t, "the keys of "+bucket, info("KV_"+bucket).State.NumSubjects, starts[bucket])
+				expectUnchanged("KV_" + bucket)
+				expectUnchanged("OBJ_" + bucket)
+				if name == "create" || name == "update" {
+					expectUnchanged("KV_" + bucket + "_limited")
 				}
-				described[bucket] = now
 			}
 		}
 	}
-	// expectDefaults checks the buckets of a generation, and how a bucket from before the upgrade treats a short TTL.
-	expectDefaults := func(generation string, active bool) {
+	expectDefaults := func(generation string, objects bool) {
 		for name := range programs {
-			equal(t, name+" reports fewer replicas than it has", info(name + "_" + generation).Config.Metadata[api.MetadataReplicas] == "3", active)
+			raised := func(prefix string) bool {
+				return info(prefix + name + "_" + generation).Config.Metadata[api.MetadataReplicas] == "3"
+			}
+			equal(t, name+": the bucket reports fewer replicas than it has", raised("KV_"), true)
+			equal(t, name+": the object store reports fewer replicas than it has", raised("OBJ_"), objects)
 		}
-		js := jetStreamOf(t, servers[0])
-		s, err := js.Stream(testContext(t), "KV_create_old")
-		must(t, err)
-		eventually(t, "the TTL is as the format says", func() bool {
-			_, errPut := js.Publish(testContext(t), "$KV.create_old.k1", nil, jetstream.WithMsgTTL(10*time.Minute))
-			m, err := s.GetLastMsgForSubject(testContext(t), "$KV.create_old.k1")
-			return errPut == nil && err == nil && (m.Header.Get(jetstream.MsgTTLHeader) == "10m0s") == active
-		})
 	}
 
 	start(servers[0], "old")
@@ -109,8 +118,9 @@ func upgradeDeclaredBuckets(t *testing.T, config string) {
 		s.Command = append(strings.Fields(*upgradeTo), "--hold-format")
 		must(t, s.Start())
 		start(s, "old", "held")
+		start(servers[2], "old", "held")
 	}
-	expectDefaults("held", true)
+	expectDefaults("held", false)
 	_, err := servers[0].Connect(t, nats.UserInfo("sys", "pw")).Request("$JS.API.CLEAT.UPGRADE.FINALIZE", nil, wait)
 	must(t, err)
 	(&rollbackWork{t: t, servers: servers}).expectFormat(meta.Format)

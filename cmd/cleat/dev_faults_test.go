@@ -114,7 +114,8 @@ func TestDevNamesSingleReplicas(t *testing.T) {
 		return string(out)
 	}
 	wait.True(t, "kv add", func() bool { return command("kv add three --replicas 3").Run() == nil })
-	const add = "kv add one --max-bucket-size 1MB" // A bucket with a size limit has one replica by default.
+	const add = "kv add one" // It opens the existing bucket, which keeps its count.
+	run(add + " --replicas 1 --timeout 30s")
 	for line, want := range map[string]bool{add: true, add + " --replicas 1": false} {
 		cmd := command(line + " --timeout 30s")
 		terminal, err := pty.Start(cmd)

@@ -87,7 +87,7 @@ Cluster:
         --no_advertise               Do not advertise other servers to clients
         --cluster_advertise <string> Address to advertise to other servers
         --min_replicas <n>           Give new buckets and streams at least this many replicas; 1 turns off
-                                     the default of three for buckets
+                                     the default of three for buckets and object stores
         --replace_after <time>       Rebuild the replicas of a lost server after this time (default: 10m; 0: never)
         --transfer_rate <size>       Limit snapshot transfers to this many bytes per second (default: 50M; 0: unlimited)
         --trust-local-data           Serve without the cluster's confirmation that the data is current (may be stale)

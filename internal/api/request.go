@@ -45,7 +45,7 @@ type AccountInfoResponse struct {
 	API    APIStats               `json:"api"`
 	Tiers  map[string]AccountTier `json:"tiers,omitempty"`
 
-	// RaisesReplicas is set if a request for one replica may get three, unless MetadataReplicasAsked makes it exact.
+	// RaisesReplicas is set if a request for one replica states no preference, unless MetadataReplicasAsked makes it exact.
 	RaisesReplicas bool `json:"cleat_raises_replicas,omitempty"`
 }
 

@@ -18,10 +18,11 @@ func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Lim
 	c.CreateStreamAs(account, Requester{}, cfg, l, done)
 }
 
-// Requester is who asks for a stream's configuration. The zero value is unknown.
+// Requester is who asks for a stream's configuration, and what its new replicas need. The zero value is unknown.
 type Requester struct {
 	Editor string     // see meta.UpdateStream.Editor
 	Copier api.Copier // see meta.Stream.Copiers
+	Demand Demand
 }
 
 // copier returns the user to record for the new origins of a configuration.
@@ -38,24 +39,27 @@ func (c *Cluster) CreateStreamAs(account string, by Requester, cfg *api.StreamCo
 }
 
 // ReplaceStream is CreateStream, but atomically deletes old, which has the same name.
-func (c *Cluster) ReplaceStream(old *Stream, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
-	c.createStream(old.Account(), Requester{}, cfg, l, old.Assignment().Group, done)
+func (c *Cluster) ReplaceStream(old *Stream, d Demand, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
+	c.createStream(old.Account(), Requester{Demand: d}, cfg, l, old.Assignment().Group, done)
 }
 
 func (c *Cluster) createStream(account string, by Requester, cfg *api.StreamConfig, l meta.Limits, replaces uint64, done func(*Stream, bool, error)) {
-	l, full, refused := c.reserve(account, cfg, l)
+	l, full, refused := c.reserve(account, cfg, l, by.Demand)
 	if refused != nil {
 		done(nil, false, refused)
 		return
 	}
+	search := c.newRoomSearch(account, cfg, by.Demand)
 	propose := func(servers []uint64, err error) {
 		if err != nil {
-			done(nil, false, full.explain(err))
+			search.end(nil, err)
+			done(nil, false, search.explain(full.explain(err)))
 			return
 		}
 		command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers,
 			Seed: host.RandomID(), Replaces: replaces, Copier: c.copier(by, cfg)})
 		c.change(account, command, func(s *Stream, r *meta.Result, err error) {
+			search.end(r, err)
 			created := r != nil && r.Created
 			if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.IsUp(id) }); created && i >= 0 {
 				c.opts.Logger.Warn("Created a degraded stream: a replica is on an offline server", "account", account, "stream", cfg.Name, "server", c.PeerName(servers[i]))
@@ -63,7 +67,7 @@ func (c *Cluster) createStream(account string, by Requester, cfg *api.StreamConf
 			done(s, created, err)
 		})
 	}
-	c.place(account, cfg, full.ids(), func(servers []uint64, err error) {
+	placed := func(servers []uint64, err error) {
 		if err == nil || replaces != 0 || c.Stream(account, cfg.Name) == nil {
 			propose(servers, err)
 			return
@@ -79,7 +83,13 @@ func (c *Cluster) createStream(account string, by Requester, cfg *api.StreamConf
 			}
 			propose(servers, err)
 		})
-	})
+	}
+	if exists := replaces == 0 && c.Stream(account, cfg.Name) != nil; exists || c.Meta() == nil || !c.Clustered() {
+		placed(c.placer.Place(cfg, full.ids()))
+		return
+	}
+	search.excludeFullDisks(c.Meta().Servers())
+	c.place(search, cfg, full.ids(), by.Demand.Strict, placed)
 }
 
 // UpdateStream replaces a stream's configuration; otherwise as CreateStream.
@@ -95,29 +105,41 @@ func (c *Cluster) UpdateStreamIf(account string, by Requester, cfg *api.StreamCo
 		done(nil, api.ErrReplicasNotSupported)
 		return
 	}
-	l, full, refused := c.reserve(account, cfg, l)
+	l, full, refused := c.reserve(account, cfg, l, by.Demand)
 	if refused != nil {
 		done(nil, refused)
 		return
 	}
-	u := &meta.UpdateStream{Account: account, Config: *cfg, Limits: l, Servers: c.placer.Additions(&meta.Stream{}, cfg, full.ids(), nil)}
-	if s := c.Stream(account, cfg.Name); s != nil && c.Clustered() {
-		a := cmp.Or(c.Meta().Stream(s.key), s.Assignment())
-		if c.placer.Elsewhere(cfg.Placement) && !c.placer.Elsewhere(a.Config.Placement) {
-			done(nil, c.placer.NoPeers(cfg))
-			return
-		}
-		u.Keep = s.leaderMember()
-		c.placer.Rearrange(u, a, full.ids())
+	u := &meta.UpdateStream{Account: account, Config: *cfg, Limits: l, Expected: expected, Base: base, Editor: by.Editor, Copier: c.copier(by, cfg)}
+	search := c.newRoomSearch(account, cfg, by.Demand)
+	propose := func() {
+		c.change(account, meta.Encode(meta.KindUpdateStream, u), func(s *Stream, r *meta.Result, err error) {
+			search.end(r, err)
+			if errors.Is(err, api.ErrNoPeers) {
+				err = c.placer.NoPeers(cfg) // The state machine does not know the reasons.
+			}
+			done(s, search.explain(full.explain(err)))
+		})
 	}
-	u.Expected, u.Base, u.Editor, u.Copier = expected, base, by.Editor, c.copier(by, cfg)
-	command := meta.Encode(meta.KindUpdateStream, u)
-	c.change(account, command, func(s *Stream, _ *meta.Result, err error) {
-		if errors.Is(err, api.ErrNoPeers) {
-			err = c.placer.NoPeers(cfg) // The state machine does not know the reasons.
+	s := c.Stream(account, cfg.Name)
+	if s == nil || !c.Clustered() {
+		u.Servers = c.placer.Additions(&meta.Stream{}, cfg, full.ids(), nil)
+		propose()
+		return
+	}
+	a := cmp.Or(c.Meta().Stream(s.key), s.Assignment())
+	if c.placer.Elsewhere(cfg.Placement) && !c.placer.Elsewhere(a.Config.Placement) {
+		done(nil, c.placer.NoPeers(cfg))
+		return
+	}
+	u.Keep = s.leaderMember()
+	search.run(func(crowded []uint64) []uint64 {
+		c.placer.Rearrange(u, a, slices.Concat(full.ids(), crowded))
+		if !by.Demand.Strict {
+			return nil
 		}
-		done(s, full.explain(err))
-	})
+		return placer.Added(u, a)
+	}, propose)
 }
 
 // change proposes a command that leaves a stream behind, and waits until that serves.

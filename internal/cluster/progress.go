@@ -41,6 +41,7 @@ func (c *Cluster) trackProgress() {
 		c.yieldLeadership(v)
 		c.logProgress(before, v)
 		c.reconciler.checkWaits()
+		c.capacity.tick(round)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 
 // reserve prepares the storage limits to include in a command that creates or updates a stream, and returns the servers
 // that have no space for the stream. The meta group checks the limits when it applies the command.
-func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) (_ meta.Limits, full fullServers, refused *api.Error) {
+func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits, d Demand) (_ meta.Limits, full fullServers, refused *api.Error) {
 	m, r := c.Meta(), l.Reserve
 	l.Filtered = len(cfg.Origins()) > 0
 	if m == nil || r == nil {
@@ -21,9 +21,30 @@ func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) 
 	if refused = m.CheckCost(account, cfg, l.Filtered); refused != nil {
 		return l, nil, refused
 	}
-	full = m.FullServers(account, cfg, r)
+	own, final := *r, *cfg
+	own.Servers, final.MaxBytes = c.otherLimits(m, cfg.Storage, r.Server), max(cfg.MaxBytes, d.MaxBytes)
+	full = m.FullServers(account, &final, &own)
+	if c.Understands(meta.FormatReplicas) {
+		r = &own
+	} else { // The meta group applies this server's limit to all.
+		maps.Copy(full, m.FullServers(account, cfg, r))
+	}
 	return meta.Limits{StreamStore: l.StreamStore, StreamMemory: l.StreamMemory, BytesNeeded: l.BytesNeeded, Filtered: l.Filtered, Reserve: r}, full, nil
 }
+
+// otherLimits returns the storage limits of the servers that are known to have another one than local.
+func (c *Cluster) otherLimits(m *meta.Machine, storage api.StorageKind, local int64) map[uint64]int64 {
+	other := make(map[uint64]int64)
+	for _, s := range m.Servers() {
+		if limits, known := c.capacity.limitsOf(s.ID); known && s.ID != c.ServerID() && limits.Of(storage) != local {
+			other[s.ID] = limits.Of(storage)
+		}
+	}
+	return other
+}
+
+// insufficientStorage is nats-server's reason in a placement error.
+const insufficientStorage = ", insufficient storage"
 
 // fullServers maps each server without space to the limit that it has reached.
 type fullServers map[uint64]*api.Error
@@ -36,7 +57,7 @@ func (f fullServers) explain(err error) error {
 	if !ok || !errors.Is(refused, api.ErrNoPeers) || len(f) == 0 {
 		return err
 	}
-	reason := ", insufficient storage"
+	reason := insufficientStorage
 	if errors.Is(f[f.ids()[0]], api.ErrInsufficientResources) {
 		reason = ", miscellaneous issue (max_ha_assets is reached)"
 	}

@@ -36,7 +36,7 @@ func (c *call) accountInfo() {
 // completeUsage adds the header, the API statistics and the limits.
 func (c *call) completeUsage(r *api.AccountInfoResponse) *api.AccountInfoResponse {
 	r.Header, r.Domain = c.header(), c.svc.opts.Domain
-	r.RaisesReplicas = c.svc.opts.Clustered && c.svc.opts.Defaults.MinReplicas == 0
+	r.RaisesReplicas = c.svc.opts.Clustered && c.svc.opts.Defaults.MinReplicas != 1
 	r.API = api.APIStats{Level: api.Level, Total: c.account.total.Load(), Errors: c.account.errors.Load()}
 	if r.Tiers == nil {
 		r.Limits = c.limits

@@ -85,18 +85,18 @@ func (r *restore) recordKeyEnds() error {
 // stream's own log decides whether it is empty, and refuses writes from then on. The meta group then exchanges the two
 // in one command, so that no client can declare the stream in between. If this server dies between the two steps, the
 // restoreReaper deletes the old stream. cfg is a restoringConfig.
-func (c *call) replaceEmpty(cfg *api.StreamConfig, done func(cs *cluster.Stream, created bool, err error)) {
+func (c *call) replaceEmpty(cfg *api.StreamConfig, by cluster.Requester, done func(cs *cluster.Stream, created bool, err error)) {
 	cl, account, limits := c.svc.cluster, c.account.broker.Name(), c.streamLimits(cfg)
 	cl.FindStream(account, cfg.Name, func(old *cluster.Stream, err error) {
 		switch {
 		case err != nil:
 			done(nil, false, err)
 		case old == nil, old.Config().Restoring():
-			cl.CreateStream(account, cfg, limits, done)
+			cl.CreateStreamAs(account, by, cfg, limits, done)
 		default:
 			token := stream.RetiredForGood + 1 + rand.Uint64()>>1
 			replace := func() {
-				cl.ReplaceStream(old, cfg, limits, func(cs *cluster.Stream, created bool, err error) {
+				cl.ReplaceStream(old, by.Demand, cfg, limits, func(cs *cluster.Stream, created bool, err error) {
 					if cluster.Refusal(err) == nil { // It is replaced, or still may be.
 						done(cs, created, err)
 						return

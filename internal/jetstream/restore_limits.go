@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -27,6 +28,12 @@ func restoringConfig(cfg *api.StreamConfig, bytes uint64) *api.StreamConfig {
 	return r
 }
 
+// restoreDemand returns what each replica of a restored stream needs, by the size that the backup declares.
+func (c *call) restoreDemand(cfg *api.StreamConfig, state *api.StreamState, strict bool) cluster.Demand {
+	bytes := int64(min(state.Bytes, math.MaxInt64))
+	return cluster.Demand{Bytes: bytes, MaxBytes: cfg.MaxBytes, Unverified: streamCall{c}.hasQuota(cfg.Storage), Strict: strict}
+}
+
 // explainRaise adds the raised size limit to a refusal that it may have caused.
 func explainRaise(err error, cfg, restoring *api.StreamConfig) error {
 	causes := []error{api.ErrStorageResourcesExceeded, api.ErrMemoryResourcesExceeded, api.ErrStreamMaxStreamBytesExceeded}
@@ -37,6 +44,22 @@ func explainRaise(err error, cfg, restoring *api.StreamConfig) error {
 	explained := *refused
 	explained.Description += fmt.Sprintf(": the backup exceeds its size limit of %d bytes, so the restore must reserve %d", cfg.MaxBytes, restoring.MaxBytes)
 	return &explained
+}
+
+// explainShortage gives the error of a restore that has run out of space its API text, and names the replica count if the
+// client may not have asked for it.
+func explainShortage(cfg *api.StreamConfig, err error) error {
+	refused := cluster.Refusal(err)
+	if refused == nil || (!refused.Is(api.ErrInsufficientResources) && !refused.Is(api.ErrAccountResourcesExceeded)) {
+		return err
+	}
+	if errors.Is(err, cluster.ErrNoSpace) {
+		err = fmt.Errorf("%s: %w", refused.Description, err)
+	}
+	if cfg.AskedReplicas() == 1 {
+		return fmt.Errorf("%w; it has %d replicas, and cleat's --replicas 1 restores it with one", err, cfg.Replicas)
+	}
+	return err
 }
 
 // raisedLimit returns the size limit during the restore, or 0 if it is the stream's own.

@@ -116,7 +116,7 @@ func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.Strea
 	w := newChunks(c, cs.Name(), req, id)
 	defer w.close()
 	state := stream.StateOf(frozen)
-	cfg, consumers := cs.Config().Stamped("", 0), consumersOf(m, req.NoConsumers)
+	cfg, consumers := cs.Config().ForBackup().Stamped("", 0), consumersOf(m, req.NoConsumers)
 	state.Consumers = len(consumers) // By which readers know where the messages begin.
 	c.respond(&api.StreamSnapshotResponse{Header: c.header(), Config: &cfg, State: &state})
 	begun := time.Now().UTC()

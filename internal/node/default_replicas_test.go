@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -68,22 +69,25 @@ func TestNewBucketGetsThreeReplicas(t *testing.T) {
 			{jetstream.KeyValueConfig{Bucket: "b"}, 1, 3},
 			{jetstream.KeyValueConfig{Bucket: "b", History: 5}, 1, 3},
 			{jetstream.KeyValueConfig{Bucket: "b", Replicas: 3}, 3, 3},
-			{jetstream.KeyValueConfig{Bucket: "b"}, 1, 1},
+			{jetstream.KeyValueConfig{Bucket: "b"}, 3, 3},
+			{jetstream.KeyValueConfig{Bucket: "b", Metadata: exact}, 1, 1},
+			{jetstream.KeyValueConfig{Bucket: "b", Replicas: 3, Metadata: exact}, 1, 3},
+			{jetstream.KeyValueConfig{Bucket: "b", Metadata: map[string]string{api.MetadataReplicasAsked: "1"}}, 1, 3},
 			{jetstream.KeyValueConfig{Bucket: "lowered"}, 1, 3},
 			{jetstream.KeyValueConfig{Bucket: "lowered", Metadata: exact}, 1, 1},
 			{jetstream.KeyValueConfig{Bucket: "exact", Metadata: exact}, 1, 1},
 			{jetstream.KeyValueConfig{Bucket: "exact", History: 2}, 1, 1},
 			{jetstream.KeyValueConfig{Bucket: "two", Replicas: 2}, 2, 2},
 			{jetstream.KeyValueConfig{Bucket: "source", Sources: []*jetstream.StreamSource{{Name: "b"}}}, 1, 3},
-			{jetstream.KeyValueConfig{Bucket: "mirror", Mirror: &jetstream.StreamSource{Name: "b"}}, 1, 1},
-			{jetstream.KeyValueConfig{Bucket: "memory", Storage: jetstream.MemoryStorage}, 1, 1},
-			{jetstream.KeyValueConfig{Bucket: "limited", MaxBytes: 1 << 20}, 1, 1},
-			{jetstream.KeyValueConfig{Bucket: "placed", Placement: &jetstream.Placement{Cluster: "C"}}, 1, 1},
+			{jetstream.KeyValueConfig{Bucket: "mirror", Mirror: &jetstream.StreamSource{Name: "b"}}, 1, 3},
+			{jetstream.KeyValueConfig{Bucket: "memory", Storage: jetstream.MemoryStorage}, 1, 3},
+			{jetstream.KeyValueConfig{Bucket: "limited", MaxBytes: 1 << 20}, 1, 3},
+			{jetstream.KeyValueConfig{Bucket: "placed", Placement: &jetstream.Placement{Cluster: "C"}}, 1, 3},
 		} {
 			declare(t, js, step.cfg)
 			wantReplicas(t, js, step.cfg.Bucket, step.reported, step.stored)
 		}
-		for name, more := range map[string]string{"KV_pedantic": `"pedantic":true`, "KV_async": `"persist_mode":"async"`, "plain": `"max_msgs":1`} {
+		for name, more := range map[string]string{"KV_queue": `"retention":"workqueue"`, "KV_async": `"persist_mode":"async"`, "plain": `"max_msgs":1`} {
 			body := fmt.Sprintf(`{"name":%q,"num_replicas":1,%s}`, name, more)
 			if r := request[api.StreamCreateResponse](t, js.Conn(), "$JS.API.STREAM.CREATE."+name, body); r.Error != nil || len(r.Cluster.Replicas) > 0 {
 				t.Errorf("%s: %+v", name, r)
@@ -107,7 +111,7 @@ func TestRepeatedCreateOpensRaisedBucket(t *testing.T) {
 	})
 }
 
-// Neither a limit that has room for a bucket today, nor servers that cannot hold three replicas, refuse it.
+// A bucket that fits only with one replica gets one.
 func TestDefaultReplicasRefuseNoBucket(t *testing.T) {
 	for name, config := range map[string]string{
 		"quota":     storing + "accounts { A { users: [{user: a, password: a}], jetstream { max_file: 1G } } }\nno_auth_user: a",
@@ -116,8 +120,12 @@ func TestDefaultReplicasRefuseNoBucket(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			onHandWritten(t, config, func(t *testing.T, _ *testCluster, js jetstream.JetStream) {
-				declare(t, js, jetstream.KeyValueConfig{Bucket: "b"})
+				declare(t, js, jetstream.KeyValueConfig{Bucket: "first"})
+				declare(t, js, jetstream.KeyValueConfig{Bucket: "b", MaxBytes: 600 << 20})
 				wantReplicas(t, js, "b", 1, 1)
+				if reason := bucketInfo(t, js, "b").Config.Metadata[api.MetadataReplicasReason]; (reason == "") != (name == "minimum") {
+					t.Errorf("the reason is %q", reason)
+				}
 			})
 		})
 	}
@@ -130,6 +138,48 @@ func TestDefaultReplicasRefuseNoBucket(t *testing.T) {
 			}
 		})
 	})
+}
+
+func TestDefaultReplicasUseTheAccountsTiers(t *testing.T) {
+	ample, small := jwt.JetStreamLimits{DiskStorage: 1 << 30, Streams: -1}, jwt.JetStreamLimits{DiskStorage: 1 << 10, Streams: -1}
+	for name, c := range map[string]struct {
+		tiers jwt.JetStreamTieredLimits
+		want  int
+	}{
+		"both":       {jwt.JetStreamTieredLimits{"R1": ample, "R3": ample}, 3},
+		"only three": {jwt.JetStreamTieredLimits{"R3": ample}, 3},
+		"only one":   {jwt.JetStreamTieredLimits{"R1": ample}, 1},
+		"small":      {jwt.JetStreamTieredLimits{"R1": ample, "R3": small}, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				conf, user := tieredAccount(t, c.tiers)
+				servers := newTestCluster(t)
+				servers.minReplicas = 0
+				for i := 1; i <= 3; i++ {
+					servers.start(i, storing+conf, 1, 2, 3)
+				}
+				time.Sleep(10 * time.Second)
+				_, js := servers.connect(1, user)
+				for history := range uint8(2) {
+					declare(t, js, jetstream.KeyValueConfig{Bucket: "b", History: history + 1, MaxBytes: 1 << 20})
+					wantReplicas(t, js, "b", 1, c.want)
+				}
+			})
+		})
+	}
+}
+
+func TestUpdateThatAsksForOneReplicaUnderAMinimum(t *testing.T) {
+	for minimum, want := range map[int]int{1: 1, 2: 3} {
+		t.Run(fmt.Sprint(minimum), func(t *testing.T) {
+			onHandWritten(t, fmt.Sprintf("%skv { min_replicas: %d }", storing, minimum), func(t *testing.T, _ *testCluster, js jetstream.JetStream) {
+				declare(t, js, jetstream.KeyValueConfig{Bucket: "b", Replicas: 3})
+				declare(t, js, jetstream.KeyValueConfig{Bucket: "b"})
+				wantReplicas(t, js, "b", want, want)
+			})
+		})
+	}
 }
 
 func TestFirstBucketOfNewClusterGetsThreeReplicas(t *testing.T) {

@@ -20,6 +20,9 @@ type Reservations struct {
 
 	Server   int64 `json:"server"`              // bytes in that storage on each server
 	HAAssets int   `json:"ha_assets,omitempty"` // replicated streams on each server; zero or less: no limit
+
+	// Servers overrides Server for those that have another limit. It needs FormatReplicas.
+	Servers map[uint64]int64 `json:"servers,omitempty"`
 }
 
 // usage counts streams and sums their max_bytes. The sums are big integers, because they could overflow an int64.
@@ -158,11 +161,15 @@ func (x *index) checkServer(server uint64, was *Stream, c *api.StreamConfig, r *
 			old = &was.Config
 		}
 	}
+	limit, own := r.Servers[server]
+	if !own {
+		limit = r.Server
+	}
 	all := x.servers[server]
 	_, reserved := all.total(old, c.Storage, func(int) int { return 1 })
 	replicated, _ := all.total(old, c.Storage, func(n int) int { return min(n-1, 1) })
 	switch fresh := old == nil || old.Storage != c.Storage; { // See CreateStream.Replaces.
-	case fresh && r.Server == 0, c.MaxBytes > 0 && (fresh || c.MaxBytes > old.MaxBytes) && exceeds(r.Server, reserved, c.MaxBytes, 1):
+	case fresh && limit == 0, c.MaxBytes > 0 && (fresh || c.MaxBytes > old.MaxBytes) && exceeds(limit, reserved, c.MaxBytes, 1):
 		return ErrNoSpace(c.Storage)
 	case r.HAAssets > 0 && c.Replicas > 1 && (old == nil || old.Replicas <= 1) && replicated >= r.HAAssets:
 		return api.ErrInsufficientResources

@@ -34,6 +34,7 @@ const (
 	KindDiskFull Kind = 41 // the sender's disk is full; no payload
 
 	KindRemovalRoom Kind = 42 // the sender's quota.RemovalRoom: | paced varint | urgent varint | last varint |
+	KindCapacity    Kind = 45 // storage limits, and promises of space for new replicas, as JSON; from format 19
 )
 
 // Frames of package routes, which carries core NATS traffic.

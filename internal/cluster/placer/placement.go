@@ -123,6 +123,17 @@ func (pl *Placer) Rearrange(u *meta.UpdateStream, a *meta.Stream, not []uint64) 
 	u.Servers = pl.Additions(a, &u.Config, not, func(r meta.Replica) bool { return !slices.Contains(u.Leave, r.ID) })
 }
 
+// Added returns the servers that get a new replica if an update from Rearrange is applied to the stream a.
+func Added(u *meta.UpdateStream, a *meta.Stream) []uint64 {
+	more := u.Config.Replicas
+	for _, r := range a.Members() {
+		if !slices.Contains(u.Leave, r.ID) && !slices.Contains(a.Lost, r.ID) {
+			more--
+		}
+	}
+	return u.Servers[:min(max(0, more), len(u.Servers))]
+}
+
 // superseded lists the replicas that a plan removes from zones in which another one stays.
 func (pl *Placer) superseded(a *meta.Stream) []uint64 {
 	zone := func(member uint64) string { return pl.Rules(nil).Zone(pl.describe(a.ServerOf(member))[0].Tags) }

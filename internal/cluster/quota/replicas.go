@@ -62,3 +62,27 @@ func (s *projected) growth(replicas int, tiered bool) (poolKey, int64) {
 }
 
 func tierOf(replicas int) int { return min(max(1, replicas), api.ReplicasMax) }
+
+// New replicas leave a tenth of a server's limit, up to headroomMax, to the writes of the streams that it has.
+const (
+	headroomShare = 10
+	headroomMax   = 16 << 20
+)
+
+// ReplicaRoom measures the bytes that new replicas may take within max_file, or within max_mem and the process's memory
+// limit. It is negative on a server that is nearly full.
+func (l *Ledger) ReplicaRoom(storage api.StorageKind) int64 {
+	room := int64(unlimited)
+	if l.opts.Limits != nil {
+		var limits Bytes
+		limits.Memory, limits.File = l.opts.Limits()
+		if limit := limits.Of(storage); limit >= 0 {
+			l.CountHeld()
+			room = l.limits.of(storage).Load() - min(limit/headroomShare, headroomMax)
+		}
+	}
+	if storage == api.MemoryStorage {
+		room = min(room, l.HeapRoom())
+	}
+	return room
+}
