@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/cli/setup"
 	"github.com/cleatkv/cleat/internal/cli/setup/kube"
 	"github.com/cleatkv/cleat/internal/cluster/host"
@@ -63,6 +64,7 @@ surplus servers. It succeeds when every pod runs what was applied, and is safe t
 	f.BoolVar(&o.Restart, "restart", false, "restart the servers even if nothing has changed")
 	f.BoolVar(&o.Overwrite, "overwrite", false, "apply even if this directory does not descend from the installed one")
 	f.BoolVar(&o.OtherCluster, "other-cluster", false, "move to another Kubernetes cluster than the one that this directory first used")
+	f.BoolVar(&o.AcceptMemoryLoss, clusterview.AcceptMemoryLossFlag[2:], false, "restart servers even if that empties memory buckets with one replica")
 	f.BoolVar(&o.IgnoreBackup, "ignore-backup", false, "succeed even if the backup does not work")
 	f.StringVar(&o.Recover, "recover", "", "after the loss of most volumes, preview a recovery from the volume of `POD`")
 	f.BoolVar(&o.AcceptLoss, "i-accept-loss", false, "with --recover: copy the volume, recover, and discard what only the others had")

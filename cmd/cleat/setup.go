@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/cli/setup/preflight"
 	"github.com/cleatkv/cleat/internal/cli/setup/rollout"
 	"github.com/cleatkv/cleat/internal/sys/child"
@@ -63,6 +64,7 @@ func newApplyCommand() *cobra.Command {
 	f.BoolVar(&r.Restart, "restart", false, "restart the servers even if a reload would do")
 	f.BoolVar(&r.Overwrite, "overwrite", false, "install even if this directory does not descend from the installed one")
 	f.BoolVar(&r.IgnoreBackup, "ignore-backup", false, "install even if a new backup target does not work")
+	f.BoolVar(&r.AcceptMemoryLoss, clusterview.AcceptMemoryLossFlag[2:], false, "restart servers even if that empties memory buckets with one replica")
 	f.Int32Var(&seconds, "timeout", 300, "the limit of each wait, in `SECONDS`")
 	return cmd
 }

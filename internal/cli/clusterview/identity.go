@@ -64,7 +64,7 @@ func (v *View) stoppedFormerMember(name string, forGood bool) *StopReport {
 	if !slices.ContainsFunc(v.former, named) {
 		return nil
 	}
-	r := &StopReport{Server: name, Blockers: []string{}, Offline: []StreamName{}}
+	r := &StopReport{Server: name, Blockers: []string{}, Offline: []StreamName{}, Emptied: []StreamName{}, forGood: forGood}
 	if forGood && slices.ContainsFunc(v.former, func(f monitor.FormerMember) bool { return named(f) && f.Needed }) {
 		r.Blockers = append(r.Blockers, name+" was removed, but a stream has no quorum without its data: "+
 			`start it again, or restore the streams that "cleat cluster check" lists`)

@@ -28,6 +28,53 @@ type StopReport struct {
 	Blockers []string `json:"blockers"`
 	// Offline are the streams whose only replica is on the server.
 	Offline []StreamName `json:"offline"`
+	// Emptied are the buckets and object stores among those that have data, and keep it only in memory.
+	Emptied []StreamName `json:"emptied"`
+
+	forGood bool
+}
+
+// AcceptMemoryLossFlag lets ok-to-stop and the rollouts empty the buckets in StopReport.Emptied.
+const AcceptMemoryLossFlag = "--accept-memory-loss"
+
+func emptiedText(n StreamName) string {
+	return n.String() + " has its only replica in memory, and would be emptied"
+}
+
+// AcceptMemoryLoss stops counting the streams in Emptied against the stop.
+func (r *StopReport) AcceptMemoryLoss() {
+	r.Blockers = slices.DeleteFunc(r.Blockers, func(text string) bool {
+		return slices.ContainsFunc(r.Emptied, func(n StreamName) bool { return text == emptiedText(n) })
+	})
+	r.OK = len(r.Blockers) == 0 && (!r.forGood || len(r.Offline) == len(r.Emptied))
+}
+
+// Emptied returns the buckets and object stores that a restart of the server would empty. A standalone server has none,
+// because nothing can prevent that there.
+func (v *View) Emptied(server string) []StreamName {
+	names := []StreamName{}
+	for _, g := range v.Groups {
+		sole := v.Name != "" && g.Lost == "" && g.Replicas == 1 && g.on(server)
+		hasMemoryData := g.storage == api.MemoryStorage && g.Bytes > 0
+		if sole && hasMemoryData && kv.IsStore(g.Stream) {
+			names = append(names, g.name())
+		}
+	}
+	return names
+}
+
+// RefuseEmptying returns the error of a rollout that would empty these streams, or nil if there are none.
+func RefuseEmptying(streams []StreamName) error {
+	if len(streams) == 0 {
+		return nil
+	}
+	var text strings.Builder
+	text.WriteString("the restarts would empty what has its only replica in memory; add replicas first, as a user of its account, " +
+		"or accept the loss with " + AcceptMemoryLossFlag)
+	for _, n := range streams {
+		fmt.Fprintf(&text, "\n  %s: %s", n, cli.Words(kv.ReplicasArgs(n.Stream, api.DefaultReplicas)...))
+	}
+	return errors.New(text.String())
 }
 
 // StreamName identifies a stream across accounts.
@@ -106,9 +153,9 @@ func (v *View) trailing(later *View) (behind []*api.PeerInfo) {
 	return behind
 }
 
-// OKToStop reports whether every replicated group keeps a caught-up quorum without the named server. forGood means that
-// the server will not return; a stream whose only replica is on it then blocks the stop too. Streams that are already
-// lost are ignored.
+// OKToStop reports whether every replicated group keeps a caught-up quorum without the named server, and no bucket is emptied.
+// forGood means that the server will not return; a stream whose only replica is on it then blocks the stop too. Streams
+// that are already lost are ignored.
 func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 	if !v.System {
 		return nil, notSystem()
@@ -126,7 +173,7 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 	if v.Name != "" && v.Meta == nil {
 		return nil, errors.New("no server with JetStream replied, so the state of the cluster is unknown")
 	}
-	r := &StopReport{Server: name, Blockers: []string{}, Offline: []StreamName{}}
+	r := &StopReport{Server: name, Blockers: []string{}, Offline: []StreamName{}, Emptied: v.Emptied(name), forGood: forGood}
 	if m := v.Meta; m != nil {
 		if why := v.quorumWithout(name, m.Leader, m.Others, min(m.Size, metaVotersMax), true); why != "" {
 			r.Blockers = append(r.Blockers, "the meta group "+why)
@@ -150,6 +197,9 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 				r.Blockers = append(r.Blockers, g.name().String()+" "+why)
 			}
 		}
+	}
+	for _, n := range r.Emptied {
+		r.Blockers = append(r.Blockers, emptiedText(n))
 	}
 	r.OK = len(r.Blockers) == 0 && (!forGood || len(r.Offline) == 0)
 	return r, nil

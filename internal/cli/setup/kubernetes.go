@@ -101,6 +101,7 @@ func (c Cluster) UserSecret(user string) string {
 type Deployment struct {
 	Kubernetes
 	Dir, Name, DataDir string
+	URL                string // at which a pod reaches the servers
 
 	IDs         []byte   // see Descends
 	UserSecrets []string // of all current users, even if the directory lacks their passwords
@@ -118,7 +119,7 @@ func OpenDeployment(dir string, now time.Time) (*Deployment, error) {
 	if err := g.checkCurrent(dir); err != nil {
 		return nil, err
 	}
-	d := &Deployment{Kubernetes: *g.Kubernetes, Dir: g.root, Name: g.ObjectName(), DataDir: g.DataDir}
+	d := &Deployment{Kubernetes: *g.Kubernetes, Dir: g.root, Name: g.ObjectName(), DataDir: g.DataDir, URL: g.urlOf(g.serviceDomain())}
 	d.IDs, _ = g.read(idsFile)
 	// Like the state, the Secrets' files travel apart from the ids, which git has.
 	if own, _ := g.read(path.Join(secretsDir, "ids")); string(own) != string(d.IDs) {

@@ -18,16 +18,17 @@ import (
 
 // Options are the flags of apply.sh.
 type Options struct {
-	Context      string // of kubectl; "" is the current one
-	NewCluster   bool
-	QuorumLost   bool
-	Restart      bool
-	Overwrite    bool
-	OtherCluster bool
-	IgnoreBackup bool
-	Recover      string // the pod whose volume has survived
-	AcceptLoss   bool
-	Timeout      time.Duration // of each wait
+	Context          string // of kubectl; "" is the current one
+	NewCluster       bool
+	QuorumLost       bool
+	Restart          bool
+	Overwrite        bool
+	OtherCluster     bool
+	IgnoreBackup     bool
+	AcceptMemoryLoss bool
+	Recover          string // the pod whose volume has survived
+	AcceptLoss       bool
+	Timeout          time.Duration // of each wait
 }
 
 // applier is one run of apply.sh.
@@ -41,8 +42,10 @@ type applier struct {
 	before   state // at the start of the run
 	replicas int   // want.count, and the surplus servers that have yet to leave
 
-	newTarget *target // to be recorded once the checks have passed
-	published bool    // the users' Secrets have been applied
+	newTarget     *target // to be recorded once the checks have passed
+	published     bool    // the users' Secrets have been applied
+	memoryChecked bool    // see checkMemory
+	refusal       error   // its verdict
 }
 
 // Apply returns nil once every pod runs the kustomization of d, and the cluster is available.

@@ -37,9 +37,12 @@ type fake struct {
 	zones            map[string]string // by node; nil forbids reading the nodes
 	password         string            // in the Secret of the user web; that of a pod is its image's name
 	task             func(*object)     // changes the pod of a task
+	taskLog          []byte
 
 	vetoed       bool   // ok-to-stop fails
 	vetoedPod    string // or it fails only for this one
+	soleOn       string // the pod that has the only replica of a bucket, or ""
+	inMemory     bool   // that bucket
 	lost, needed bool   // a bucket is lost; or it will be when a removed server stops
 }
 
@@ -163,7 +166,11 @@ func (f *fake) kubectl(_ context.Context, stdin []byte, args ...string) ([]byte,
 		return json.Marshal(manifest{"items": f.secrets()})
 	case slices.Contains(args, "--dry-run=server") && f.size != "" && bytesOf(f.size) != bytesOf(f.wantedSize):
 		return nil, &exitError{1, "The StatefulSet is invalid"}
-	case is("create"), is("logs"), is("delete pod c-task"), line == "delete pod", is("get secrets"), slices.Contains(args, "--dry-run=server"):
+	case is("create") && strings.Contains(string(stdin), `"ok-to-stop","`+f.soleOn+`"`):
+		f.taskLog, _ = f.stopReport(f.soleOn, true, false)
+	case is("logs"):
+		return f.taskLog, nil
+	case is("create"), is("delete pod c-task"), line == "delete pod", is("get secrets"), slices.Contains(args, "--dry-run=server"):
 	case is("apply"):
 		return nil, f.update(stdin)
 	case is("patch"):
@@ -182,7 +189,7 @@ func (f *fake) kubectl(_ context.Context, stdin []byte, args ...string) ([]byte,
 		delete(f.servers, number(line))
 		f.acts = append(f.acts, "delete "+words[2])
 	case is("exec"):
-		return f.exec(words[1], words[3:], slices.Contains(args, "--for-good"))
+		return f.exec(words[1], words[3:], args)
 	default:
 		f.Fatalf("unexpected call: %s", args)
 	}
@@ -300,7 +307,7 @@ func (f *fake) objects() []object {
 	return all
 }
 
-func (f *fake) exec(pod string, words []string, forGood bool) ([]byte, error) {
+func (f *fake) exec(pod string, words, args []string) ([]byte, error) {
 	switch own := f.servers[number(pod)]; {
 	case words[0] == "server":
 		own.prepared = true
@@ -322,9 +329,33 @@ func (f *fake) exec(pod string, words []string, forGood bool) ([]byte, error) {
 		if f.vetoed || f.vetoedPod == words[2] || !f.quorumWithout(s) {
 			return nil, &exitError{cli.ExitConflict, "UNSAFE"}
 		}
-		s.approved = forGood && s.connected
+		s.approved = slices.Contains(args, "--for-good") && s.connected
+		current, accepts := own.image != "v1", slices.Contains(args, clusterview.AcceptMemoryLossFlag)
+		if accepts && !current {
+			return nil, &exitError{cli.ExitUsage, "unknown flag"}
+		}
+		return f.stopReport(words[2], current, accepts)
 	}
 	return nil, nil
+}
+
+// stopReport is the verdict of ok-to-stop on memory buckets. The image v1 is the previous release, which has none.
+func (f *fake) stopReport(pod string, current, accepts bool) ([]byte, error) {
+	var r clusterview.StopReport
+	if pod == f.soleOn {
+		r.Offline = []clusterview.StreamName{{Account: "APP", Stream: "KV_cache"}}
+	}
+	if current {
+		r.Emptied = []clusterview.StreamName{}
+	}
+	if current && f.inMemory {
+		r.Emptied = append(r.Emptied, r.Offline...)
+	}
+	out, err := json.Marshal(r)
+	if len(r.Emptied) > 0 && !accepts {
+		err = &exitError{cli.ExitConflict, "UNSAFE"}
+	}
+	return out, err
 }
 
 func (f *fake) status() clusterview.StatusRecord {

@@ -95,6 +95,9 @@ func (a *applier) roll(ctx context.Context) error {
 			next, err = a.nextRestart(ctx, s)
 			return err
 		})
+		if a.refusal != nil {
+			return a.refusal
+		}
 		if lacksResources(err) {
 			return cli.WithHints(err, "give the pod what it lacks, or correct the change that caused this, and apply again")
 		}
@@ -113,7 +116,7 @@ func (a *applier) roll(ctx context.Context) error {
 	}
 }
 
-// nextRestart returns a pod that can be restarted now, "" if the rollout is complete, or the reason to wait.
+// nextRestart returns a pod that can be restarted now, "" if the rollout is complete or refused, or the reason to wait.
 func (a *applier) nextRestart(ctx context.Context, s state) (string, error) {
 	var waiting error
 	next := -1
@@ -133,7 +136,15 @@ func (a *applier) nextRestart(ctx context.Context, s state) (string, error) {
 	if waiting != nil || next < 0 {
 		return "", waiting
 	}
-	_, err := a.admin(ctx, s, "ok-to-stop", a.pod(next))
+	if !a.memoryChecked && !a.AcceptMemoryLoss {
+		var err error
+		a.refusal, err = a.checkMemory(ctx, s)
+		if err != nil || a.refusal != nil {
+			return "", err
+		}
+		a.memoryChecked = true
+	}
+	err := a.okToStop(ctx, s, a.pod(next))
 	if neverJoined := exitedWith(err, cli.ExitNotFound) && !s.pods[next].ready(); err != nil && !neverJoined {
 		return "", fmt.Errorf("it is not safe to restart %s: %w", a.pod(next), err)
 	}

@@ -47,14 +47,35 @@ func (r *Rollout) admin(ctx context.Context, login string, args ...string) (outp
 
 func (r *Rollout) okToStop(ctx context.Context, server string) (string, bool) {
 	var refusals []string
+	args := []string{"ok-to-stop", server}
+	if r.AcceptMemoryLoss {
+		args = append(args, clusterview.AcceptMemoryLossFlag)
+	}
 	for _, login := range r.logins() {
-		output, code := r.admin(ctx, login, "ok-to-stop", server)
+		output, code := r.admin(ctx, login, args...)
 		if code == 0 {
 			return output, true
 		}
 		refusals = append(refusals, output)
 	}
 	return strings.Join(refusals, "\n"), false
+}
+
+// checkMemory refuses the restarts of these hosts if any would empty a bucket, so that a rollout does not stop halfway. If the
+// cluster does not answer, okToStop refuses.
+func (r *Rollout) checkMemory(ctx context.Context, steps []step) error {
+	if !r.rolling() || r.AcceptMemoryLoss {
+		return nil
+	}
+	v := r.view(ctx)
+	if v == nil {
+		return nil
+	}
+	var emptied []clusterview.StreamName
+	for _, s := range steps {
+		emptied = append(emptied, v.Emptied(s.Name)...)
+	}
+	return clusterview.RefuseEmptying(emptied)
 }
 
 // healthy runs the final check. Any warning is expected if only some hosts were installed. A quota that is nearly full

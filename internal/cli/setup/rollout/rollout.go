@@ -22,7 +22,7 @@ type Rollout struct {
 	Only    []string // the addresses of the hosts to install, in order; empty means all
 	Timeout time.Duration
 
-	NewCluster, QuorumLost, Restart, Overwrite, IgnoreBackup bool
+	NewCluster, QuorumLost, Restart, Overwrite, IgnoreBackup, AcceptMemoryLoss bool
 
 	Out, Log io.Writer
 
@@ -63,9 +63,9 @@ func (r *Rollout) Run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("no host was changed: %w", err)
 	}
-	for _, s := range steps {
+	for i, s := range steps {
 		fmt.Fprintln(r.Out, "==", s.Address)
-		if err := r.install(ctx, s); err != nil {
+		if err := r.install(ctx, s, steps[i:]); err != nil {
 			return fmt.Errorf("%w. Later hosts are unchanged", err)
 		}
 	}
@@ -146,13 +146,17 @@ func (r *Rollout) options() (options []string) {
 	return options
 }
 
-func (r *Rollout) install(ctx context.Context, s step) (err error) {
+// install updates one host. remaining are the steps that have yet to finish, including s.
+func (r *Rollout) install(ctx context.Context, s step, remaining []step) (err error) {
 	const advice = "if most servers are down, add --quorum-lost"
 	code := exitNeedsRestart
 	if !r.Restart {
 		code, err = r.runScript(ctx, s)
 	}
 	if code == exitNeedsRestart {
+		if err := r.checkMemory(ctx, remaining); err != nil {
+			return fmt.Errorf("%s was not restarted, because %w\nThen run this script again", s.Address, err)
+		}
 		if r.rolling() && !r.await(ctx, func() (string, bool) { return r.okToStop(ctx, s.Name) }) {
 			return fmt.Errorf("it is not safe to restart %s; %s", s.Address, advice)
 		}
