@@ -141,7 +141,7 @@ func (k *adoptCommand) needsServer(*cobra.Command, []string) error {
 }
 
 func (k *adoptCommand) addReplicas(cmd *cobra.Command) {
-	cmd.Flags().IntVar(&k.migration.Replicas, "replicas", 0, "the number of replicas of each stream in cleat (default: unchanged)")
+	cmd.Flags().IntVar(&k.migration.Replicas, "replicas", 0, "the number of replicas of each stream in cleat (default: unchanged, but 3 for a bucket or object store with 1, if they fit)")
 }
 
 func (k *adoptCommand) addForce(cmd *cobra.Command) {

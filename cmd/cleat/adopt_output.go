@@ -184,8 +184,12 @@ func (a *adoptRun) follow(ctx context.Context, once bool) error {
 		}
 		return a.out.Flush()
 	}
-	for {
+	for dropped := false; ; {
 		moves, err := a.m.Moves(ctx) // Streams may have been added.
+		if err == nil && !dropped {
+			err = a.m.DropLargerCopies(ctx, moves)
+			dropped = err == nil
+		}
 		if err == nil {
 			err = a.m.Each(ctx, moves, round)
 		}
@@ -247,6 +251,9 @@ func (a *adoptRun) switchOver(ctx context.Context) error {
 	}
 	if err := a.showResults(ctx, results, m.Old, m.New); err != nil || len(results) == 0 {
 		return err
+	}
+	for _, r := range results {
+		a.noteReplicas(ctx, r.Name)
 	}
 	if len(m.Directories) > 0 {
 		a.advise("To roll back, start nats-server on %s again and run: %s", cli.Words(m.Directories...),

@@ -464,6 +464,9 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 				store.RestoreCommand = append(store.RestoreCommand, "--no-placement")
 			}
 			done, err := store.Restore(ctx, r.Session, o)
+			for _, d := range done {
+				r.noteReplicas(ctx, d.Stream)
+			}
 			if r.out.Structured() && done != nil {
 				return errors.Join(err, r.out.List(done))
 			}
@@ -489,7 +492,7 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 	f.StringArrayVar(&buckets, "bucket", nil, "restore only the bucket with this `NAME`; may be repeated")
 	f.StringArrayVar(&o.Streams, "stream", nil, "restore only the stream with this `NAME`; may be repeated")
 	f.StringVar(&o.As, "as", "", "restore one bucket or stream under this `NAME`")
-	f.IntVar(&o.Replicas, "replicas", 0, "restore with `N` replicas (default: as in the backup)")
+	f.IntVar(&o.Replicas, "replicas", 0, "restore with `N` replicas (default: as in the backup, but 3 for a bucket or object store with 1, if they fit)")
 	f.BoolVar(&o.NoPlacement, "no-placement", false, "ignore the placement in the backup")
 	f.BoolVar(&o.SkipExisting, "skip-existing", false, "skip buckets and streams that exist instead of failing")
 	f.BoolVar(&o.ReplaceEmpty, "replace-empty", false, "take the place of buckets and streams that have never been written to")

@@ -24,7 +24,7 @@ type editRecord struct {
 
 func (r *clientRun) previewEdit(ctx context.Context, bucket string, old, next *api.StreamConfig) (*editRecord, error) {
 	losses, warnings, err := r.Discards(ctx, bucket, next)
-	changes := slices.DeleteFunc(api.ConfigChanges(old, next), func(c api.SettingChange) bool { return c.Name == api.MetadataReplicasAsked })
+	changes := slices.DeleteFunc(api.ConfigChanges(old, next), func(c api.SettingChange) bool { return api.IsReplicaRecord(c.Name) })
 	return &editRecord{Bucket: bucket, Changes: append([]api.SettingChange{}, changes...),
 		Warnings: append([]string{}, append(losses, warnings...)...), discards: len(losses) > 0}, err
 }

@@ -126,6 +126,9 @@ func (r *clientRun) showStatus(ctx context.Context, kv jetstream.KeyValue) error
 		warnOfMissedChanges(ctx, r.Client, kv.Bucket())
 	}
 	r.warnOfUnmovedKeys(ctx, kv.Bucket(), info)
+	if reason := singleReason(&info.Config); reason != "" {
+		note(kvclient.DescribeSingleReplica(r.Target, info.Config.Name, reason))
+	}
 	if r.out.Structured() {
 		return r.out.Object(newInfoRecord(kv.Bucket(), info))
 	}

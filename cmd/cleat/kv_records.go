@@ -309,7 +309,7 @@ func userMetadata(m map[string]string) map[string]string {
 		out = map[string]string{}
 	}
 	maps.DeleteFunc(out, func(k, v string) bool {
-		return strings.HasPrefix(k, "_nats.") || k == api.MetadataStorage || k == api.MetadataReplicasAsked || k == api.MetadataReads && v == ""
+		return strings.HasPrefix(k, "_nats.") || k == api.MetadataStorage || api.IsReplicaRecord(k) || k == api.MetadataReads && v == ""
 	})
 	return out
 }

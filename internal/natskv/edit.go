@@ -50,6 +50,9 @@ func (a API) editOnce(ctx context.Context, stream string, edit Edit) error {
 		return err
 	}
 	if read.History == nil {
+		if mark, marked := cfg.Metadata[api.MetadataReplicasAsked]; marked && mark == "" && !a.RaisesReplicas(ctx) {
+			delete(cfg.Metadata, api.MetadataReplicasAsked)
+		}
 		_, err = a.UpdateStream(ctx, cfg)
 		return err
 	}

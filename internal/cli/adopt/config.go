@@ -45,6 +45,8 @@ func (c config) set(name string, value any) {
 
 func (c config) name() (s string) { c.get("name", &s); return s }
 
+func (c config) replicas() (n int) { c.get("num_replicas", &n); return n }
+
 func (c config) isMirror() bool { return c.has("mirror") }
 
 func (c config) hasSources() bool { return c.has("sources") }
@@ -135,22 +137,18 @@ func (c config) encode() []byte {
 	return b
 }
 
-// forTarget returns the configuration with which the stream is created in cleat. A nonzero replicas overrides the
-// replica count.
-func (c config) forTarget(replicas int) config {
+// forTarget returns the configuration without what belongs to the old side.
+func (c config) forTarget() config {
 	t := maps.Clone(c)
 	delete(t, "placement") // It refers to the old side's cluster and tags.
 	t.set("metadata", c.metadata())
-	if replicas > 0 {
-		t.set("num_replicas", replicas)
-	}
 	return t
 }
 
 // check returns an error if cleat does not support the configuration.
 func (c config) check() error {
 	var known api.StreamConfig
-	if err := api.Decode(c.forTarget(0).encode(), &known); err != nil {
+	if err := api.Decode(c.forTarget().encode(), &known); err != nil {
 		return errors.New(err.Description)
 	}
 	_, err := known.Normalize(false)

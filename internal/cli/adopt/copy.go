@@ -59,7 +59,7 @@ func (m *Move) catchUp(ctx context.Context, s *Status) (last uint64, err error) 
 // send uploads messages to cleat. The read callback supplies them. The upload stops at the old stream's last sequence
 // as recorded in s, and omits any message that is larger than the copy's size limit.
 func (m *Move) send(ctx context.Context, s *Status, p api.RestorePart, consumers []*backup.Consumer, read func(func(*storage.Message) error) error) error {
-	cfg, state := s.Config.forTarget(m.Replicas), s.old.State
+	cfg, state := m.targetConfig(ctx, s), s.old.State
 	size := s.copyBytesMax()
 	if p.Last {
 		size = s.New.Bytes

@@ -20,7 +20,7 @@ type Options struct {
 	Directories []string // instead of From: the store_dir of each stopped server
 	Account     string   // the account in Directories
 	Program     string   // the nats-server that reads Directories
-	Replicas    int      // on the new side; 0 keeps each stream's count
+	Replicas    int      // on the new side; 0 leaves the counts to the server
 	Streams     []string // names of streams, buckets or object stores; empty for all
 	// Log receives progress messages, from several goroutines.
 	Log func(format string, args ...any)
@@ -202,6 +202,9 @@ func (m *Migration) Switch(ctx context.Context, confirm func(streams int) error)
 	if err := confirm(len(moves)); err != nil {
 		return nil, err
 	}
+	if err := m.DropLargerCopies(ctx, moves); err != nil {
+		return nil, fmt.Errorf("%w; nothing was switched", err)
+	}
 	prepared, err := collect(ctx, m, moves, (*Move).prepare)
 	if err != nil {
 		return nil, fmt.Errorf("%w; nothing was switched", err)
@@ -216,6 +219,9 @@ func (m *Migration) Switch(ctx context.Context, confirm func(streams int) error)
 	}
 	if err != nil {
 		hints := []string{"do not move the clients yet; retry: " + m.Command("switch", m.retryArgs()...)}
+		if m.Replicas != 1 && outOfSpace(err) {
+			hints = append(hints, outOfSpaceHint)
+		}
 		if m.offline == nil {
 			hints = append(hints, "or reopen the old server: "+m.Command("back", m.Streams...))
 		}

@@ -26,7 +26,7 @@ const (
 type Move struct {
 	From, To *Side
 	Name     string
-	Replicas int    // on the new side; 0 keeps the original count
+	Replicas int    // on the new side; 0 leaves the count to the server
 	Origin   string // the old server's name, recorded in the new stream's metadata
 	// Progress is called periodically while messages are copied. It may be nil.
 	Progress func(at, of uint64)

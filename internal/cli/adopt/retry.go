@@ -70,6 +70,9 @@ func (m *Migration) retry(ctx context.Context, step func(context.Context) error)
 		if known == err && hasCode(err, codeNoCluster) {
 			known = &cli.Error{Code: cli.ExitConflict, Err: err, Hints: []string{"a standalone server keeps one replica of each stream: --replicas 1"}}
 		}
+		if known == err && m.Replicas != 1 && outOfSpace(err) {
+			known = &cli.Error{Code: cli.ExitGeneral, Err: err, Hints: []string{outOfSpaceHint}}
+		}
 		if final = known != err; final {
 			return known
 		}

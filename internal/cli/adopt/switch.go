@@ -149,7 +149,7 @@ func (m *Move) recreateMirror(ctx context.Context) (*Result, error) {
 	if err != nil || s.Phase != New {
 		return nil, err
 	}
-	cfg := s.Config.forTarget(m.Replicas).with(metaAdopted, m.Origin)
+	cfg := m.targetConfig(ctx, s).with(metaAdopted, m.Origin)
 	if err := m.To.request(ctx, "STREAM.CREATE."+m.Name, cfg, nil); err != nil {
 		return nil, fmt.Errorf("new side: %w", err)
 	}

@@ -31,7 +31,7 @@ type RestoreOptions struct {
 	Ago          *time.Duration // instead of To: this long before the cluster's present time
 	Streams      []string       // empty: all
 	As           string         // a new name for the only stream or bucket
-	Replicas     int            // 0 keeps the backup's replica count
+	Replicas     int            // 0 leaves the count to the server
 	NoPlacement  bool
 	SkipExisting bool
 	ReplaceEmpty bool // take the place of a stream that has never been written to
@@ -171,6 +171,8 @@ func (j *job) explain(err error) *cli.Error {
 	e := &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("cannot restore %s: %w", kv.Label(j.config.Name), err)}
 	if kvclient.Unplaceable(err) {
 		e.Hints = append(e.Hints, "restore with one replica on any server: add --replicas 1 --no-placement")
+	} else if kvclient.OutOfSpace(err) {
+		e.Hints = append(e.Hints, kvclient.OutOfSpaceHint)
 	}
 	return e
 }
@@ -293,7 +295,7 @@ func (s *Store) choosePoints(ctx context.Context, all *catalog, o *RestoreOption
 // newJob adapts a stream's configuration and checks that its name is free. It returns nil for a stream to skip.
 func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*job, error) {
 	j := &job{point: p, config: *p.segment.configAt(p.cutoff)}
-	j.config.Replicas = cmp.Or(o.Replicas, j.config.Replicas)
+	j.config.Replicas, j.config.Metadata = server.API().RestoredReplicas(ctx, p.name, j.config.Replicas, j.config.Metadata, o.Replicas)
 	if o.NoPlacement {
 		j.config.Placement = nil
 	}

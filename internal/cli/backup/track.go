@@ -73,7 +73,7 @@ func continues(from, to api.StreamConfig) bool {
 		kept := map[string]string{}
 		for key, value := range c.Metadata {
 			if strings.HasPrefix(key, "cleat.") && !strings.HasPrefix(key, api.MetadataRetain) && key != api.MetadataCompactAfter &&
-				key != api.MetadataReplicasAsked {
+				!api.IsReplicaRecord(key) {
 				kept[key] = value
 			}
 		}

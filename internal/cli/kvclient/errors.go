@@ -71,6 +71,9 @@ func Explain(err error, bucket, key string) error {
 		return advise(cli.ExitCode(err), err.Error(), auxiliaryHint)
 	}
 	if errors.As(err, &api) && api.ErrorCode == 10005 && strings.Contains(api.Description, reservedCause) {
+		if strings.Contains(api.Description, noRoomCause) {
+			return advise(cli.ExitCode(err), err.Error(), noRoomHint)
+		}
 		if api.Description == noPeersText+reservedCause {
 			return advise(cli.ExitCode(err), err.Error(), reservedHint)
 		}
@@ -108,6 +111,8 @@ const (
 const (
 	noPeersText   = "no suitable peers for placement"
 	reservedCause = ", insufficient storage"
+	noRoomCause   = reservedCause + " (no room for "
+	noRoomHint    = "nothing was changed; free space on those servers, raise their max_file or max_mem, or add a server"
 	reservedHint  = "a bucket's size limit reserves that much storage, even while it is empty: " +
 		"lower --max-bucket-size of this bucket or of others, or raise max_file or max_mem"
 )
