@@ -56,8 +56,7 @@ func (s *Set) refuseForeignMirror(source *stream.Stream, cfg *api.ConsumerConfig
 	now := s.sched.clock.now()
 	if last := s.jumpLogged.Load(); (last == 0 || now-last > int64(time.Minute)) && s.jumpLogged.CompareAndSwap(last, now) {
 		s.svc.opts.Logger.Warn("Refused a mirror on nats-server, because a revision jump would hang that server",
-			"account", s.group.Account(), "stream", s.group.Name(), "mirror", cfg.Metadata["_nats.mirror.stream"],
-			"domain", cfg.Metadata["_nats.mirror.domain"], "revision", end, "remedy", remedy)
+			"account", s.group.Account(), "stream", s.group.Name(), "consumer", cfg.Name, "revision", end, "remedy", remedy)
 	}
 	return api.ErrInvalidPolicy.With(fmt.Sprintf("the origin's revision has jumped to %d, which would hang a mirror on nats-server; %s", end, remedy))
 }
