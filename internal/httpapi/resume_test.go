@@ -111,7 +111,10 @@ func TestWatchShowsAnExpiryOnce(t *testing.T) {
 
 	// The response ends when the bucket gets a TTL, so that the client resumes with a watch that sees expiries.
 	must(s.js.UpdateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", TTL: time.Second}))
-	awaitPurges(bufio.NewScanner(r.Body), 1)
+	edited := time.Now()
+	if awaitPurges(bufio.NewScanner(r.Body), 1); time.Since(edited) > 5*time.Second {
+		t.Error("the watch has ended only for lack of heartbeats")
+	}
 	s.want(200, "", "PUT B/deleted 2")
 	s.want(200, "", "DELETE B/deleted")
 	s.want(200, "", "PUT B/first 2")

@@ -88,8 +88,10 @@ func (s *Set) Updated() {
 	for _, c := range s.List() {
 		if c.source != now {
 			s.remove(c, consumer.EndLeader)
-		} else if s.watchesFormerOrigin(c) || (becameSilent && lacksFeed(c)) {
+		} else if s.watchesFormerOrigin(c) {
 			s.remove(c, consumer.EndDeleted)
+		} else if becameSilent && lacksFeed(c) {
+			s.remove(c, consumer.EndOutdated)
 		}
 	}
 	s.reconcileSoon()

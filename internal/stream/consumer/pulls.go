@@ -339,11 +339,12 @@ const (
 	EndDeleted  = "409 Consumer Deleted"
 	EndLeader   = "409 Leadership Change"
 	EndShutdown = "409 Server Shutdown"
+	EndOutdated = "409 Bucket Settings Changed" // only for cleat's own watchers, which then resume
 )
 
 // EndPulls ends all waiting requests.
 func (c *Consumer) EndPulls(t *Turn, why string) {
-	if c.events != nil && why == EndDeleted { // A reader of the feed does not poll, so it needs the status too.
+	if (c.events != nil && why == EndDeleted) || why == EndOutdated { // Such a reader does not poll, so it needs the status too.
 		t.status(c.deliverTo, why, nil)
 	}
 	for _, w := range c.pulls.list {
