@@ -60,6 +60,7 @@ const policy = `
 	cluster/membership, cluster/placer, stream, ENGINES, kv < cluster;
 
 	cluster/progress < cluster;
+	cluster/host < cluster/sweep < cluster;
 	api < cluster/placement < cluster, cli/clusterview;
 
 	# The front end.

@@ -61,7 +61,7 @@ func (rc *reconciler) quarantineOrphans() {
 	}
 	for _, g := range logs {
 		c.Log.Submit([]wal.Update{{Group: g, Remove: true}}, nil)
-		c.stores.sweeps.noteRemoval()
+		c.stores.sweeps.NoteRemoval()
 	}
 }
 

@@ -261,7 +261,7 @@ func (rc *reconciler) openReplica(s *Stream) error {
 		return nil
 	}
 	s.awaits.Set(time.Now())
-	l.machine.OnPurge(func(index uint64) { rc.c.stores.sweeps.notePurge(s.id, index) })
+	l.machine.OnPurge(func(index uint64) { rc.c.stores.sweeps.NotePurge(s.id, index) })
 	err := s.start(replica.Config{
 		ID: l.id, Machine: l.machine, First: len(a.Genesis) > 0 && a.Genesis[0] == l.id, Clock: s.logTime, Weight: stream.Weight,
 	})

@@ -96,7 +96,7 @@ func (rc *reconciler) deleteReplicas(was *meta.Stream) error {
 			remove = rc.c.stores.keepAside
 		}
 		err := remove(l)
-		rc.c.stores.sweeps.noteRemoval()
+		rc.c.stores.sweeps.NoteRemoval()
 		if err != nil {
 			return err
 		}

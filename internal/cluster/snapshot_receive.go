@@ -126,7 +126,7 @@ func (in *inbound) stage(machine stager) (storage.Staged, *pb.Message, error) {
 		return nil, nil, err
 	}
 	if in.g.stream != nil {
-		in.g.c.stores.sweeps.noteSnapshot(in.g.id, staged.Applied().Index)
+		in.g.stream.noteSnapshot(staged.Applied().Index)
 	}
 	return staged, m, nil
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/progress"
+	"github.com/cleatkv/cleat/internal/cluster/sweep"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -19,7 +20,7 @@ type Stats struct {
 	ClockSkew          time.Duration // see Cluster.ClockSkew
 
 	Progress progress.Server
-	Sweep    SweepStatus
+	Sweep    sweep.Status
 
 	ReadLeases ReadLeaseStats
 }

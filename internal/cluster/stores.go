@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
+	"github.com/cleatkv/cleat/internal/cluster/sweep"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
@@ -29,7 +30,7 @@ type stores struct {
 	host   *host.Host
 	byKind map[storeKind]storage.Store // nil until they are opened
 	rocks  atomic.Pointer[lsm.Store]   // byKind[storeRocks], for any goroutine
-	sweeps *sweepQueue
+	sweeps *sweep.Queue
 
 	newest map[storeKind]map[wal.GroupID]uint64 // newestReplicas of each store, when it was first needed
 
@@ -74,7 +75,7 @@ func (st *stores) get(kind storeKind) (storage.Store, error) {
 
 // openForSweep opens the database if a sweep may have to clean it, because its last replica may be gone.
 func (st *stores) openForSweep() error {
-	if !st.sweeps.removals() || !st.hasRocks() {
+	if !st.sweeps.HasRemovals() || !st.hasRocks() {
 		return nil
 	}
 	_, err := st.get(storeRocks)
@@ -140,7 +141,7 @@ func (st *stores) replicas(kind storeKind, more ...string) (all []storedReplica,
 func (st *stores) openRocks() (*lsm.Store, error) {
 	heap := quota.ReadHeap()
 	return lsm.OpenStore(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.RocksDir), lsm.WithReport(st.host.Warn), lsm.WithFatal(st.host.DiskFailed),
-		lsm.WithBeforeDurable(st.sweeps.save), lsm.WithDropped(st.sweeps.noteRemoval),
+		lsm.WithBeforeDurable(st.sweeps.Save), lsm.WithDropped(st.sweeps.NoteRemoval),
 		lsm.WithCache(heap.CacheBytes(lsm.CacheBytes, 20)), lsm.WithMemTable(uint64(heap.CacheBytes(lsm.MemTableBytes, 4))))
 }
 

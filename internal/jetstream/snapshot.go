@@ -113,6 +113,7 @@ func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.Strea
 	defer c.svc.backups.end(c.tenant())
 	frozen := m.Freeze()
 	defer frozen.Release()
+	storage.NameReader(frozen, "a stream backup")
 	w := newChunks(c, cs.Name(), req, id)
 	defer w.close()
 	state := stream.StateOf(frozen)

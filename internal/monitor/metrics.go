@@ -14,9 +14,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/cluster/sweep"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/sys/escape"
@@ -178,7 +178,7 @@ func (m collector) collectRaft(out emit) {
 	if js := m.src.JetStream; js != nil {
 		gauge("storage_disk_full", "1 if the server refuses new values because its disk is full", boolean(js.Warnings().DiskFull))
 		gauge("cleat_sweep_pending_seconds", "Age of the oldest purge whose values may still be on this server's disk; 0 if there is none", f.Sweep.Pending.Seconds())
-		for _, cause := range cluster.SweepCauses {
+		for _, cause := range sweep.Causes {
 			out("cleat_sweep_overdue", "1 if purged values are on disk for longer than promised, for this reason", boolean(f.Sweep.Overdue == cause),
 				[]string{"server_id", "reason"}, []string{m.src.ServerID, string(cause)})
 		}

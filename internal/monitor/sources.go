@@ -292,5 +292,5 @@ const (
 	HealthReload      = "RELOAD"
 	HealthRebuild     = "REBUILD" // a snapshot transfer lacks disk space on this server
 	HealthRestart     = "RESTART" // the server could not rejoin after a restart
-	HealthSweep       = "SWEEP"   // purged values are on disk for longer than promised
+	HealthSweep       = "SWEEP"   // a sweep of purged values is overdue, or waits for a reader
 )

@@ -127,11 +127,23 @@ func (h nodeHealth) warnings(q monitor.HealthQuery) (all []monitor.HealthWarning
 	for _, s := range n.cluster.RebuildShortages() {
 		all = append(all, monitor.HealthWarning{Type: monitor.HealthRebuild, Bytes: s.Bytes, OutdatedBytes: s.Outdated, Warning: s.String()})
 	}
-	if sweep := n.cluster.SweepStatus(); sweep.Overdue != "" {
-		all = append(all, monitor.HealthWarning{Type: monitor.HealthSweep, Warning: sweep.Warning})
-	}
+	all = append(all, sweepWarnings(n.cluster)...)
 	if err := n.cluster.Impairment(); err != nil && n.cluster.MetaHealthy() == nil {
 		all = append(all, monitor.HealthWarning{Type: monitor.HealthProgress, Warning: err.Error()})
+	}
+	return all
+}
+
+// sweepWarnings reports an overdue sweep, and the readers that delay sweeps. Other accounts must not see those.
+func sweepWarnings(c *cluster.Cluster) (all []monitor.HealthWarning) {
+	st := c.SweepStatus()
+	if st.Overdue != "" {
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthSweep, Warning: st.Warning})
+	}
+	for _, r := range st.Readers {
+		account, reader := c.DescribeReader(r)
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthSweep, Account: account,
+			Warning: "purged values are still on disk, because their sweep waits for " + reader + ", which reads an earlier state"})
 	}
 	return all
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/sweep"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cleatkv/cleat/test/residue"
@@ -275,7 +276,7 @@ func TestSweepOnAFullDiskIsOverdue(t *testing.T) {
 		disk.SetCapacity(1 << 30)
 		disk.SetSqueezed(true)
 		time.Sleep(sweepPromised + 5*time.Second)
-		if st := c.server(3).SweepStatus(); st.Overdue != cluster.SweepDiskFull {
+		if st := c.server(3).SweepStatus(); st.Overdue != sweep.DiskFull {
 			c.t.Fatalf("%+v", st)
 		}
 		c.expectPage(3, "/healthz?js-enabled-only=true&details=true", http.StatusOK, `"SWEEP"`, "the disk is too full")

@@ -171,9 +171,8 @@ type Tx interface {
 	// whether it was there.
 	Remove(seq uint64) (bool, error)
 
-	// Erase is Remove that also gets rid of the message's bytes on disk before the next
-	// Checkpoint ends: they are overwritten, or the files that hold them are replaced. While a snapshot is being
-	// written, they may stay until the first Checkpoint after it.
+	// Erase is Remove for a secure delete. An engine that can overwrite the message's bytes in place does so before the
+	// next Checkpoint ends. Any other leaves them to a sweep.
 	Erase(seq uint64) (bool, error)
 
 	// SkipTo raises State.LastSeq to seq without storing anything (first_seq, mirrors).

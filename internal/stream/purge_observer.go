@@ -35,9 +35,18 @@ func (s purgeObservers) notify(r storage.Reader, filters []string) {
 	}
 }
 
-// OnPurge sets a function that is called before the engine commits a log entry that purges a key or the stream, repeats
-// such a purge in a copy, or continues to erase the retained values of one. fn must not block. Call OnPurge before Apply.
+// OnPurge sets a function that is called before the engine commits a log entry that purges a key or the stream, is a secure
+// delete, repeats one of those in a copy, or continues to erase retained values. fn must not block. Call OnPurge before Apply.
 func (s *Stream) OnPurge(fn func(index uint64)) { s.onPurge = fn }
+
+// PurgedThrough returns a log index by which the purge whose marker has that revision was complete. ok is false while the stream
+// lacks the revision, or may still be erasing its retained values. Any goroutine may call it.
+func (s *Stream) PurgedThrough(revision uint64) (index uint64, ok bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	w := s.window.Load()
+	return s.engine.Applied().Index, s.engine.State().LastSeq >= revision && (w == nil || !w.Erasing())
+}
 
 func (a *apply) reportPurge(index uint64) {
 	w := a.s.window.Load()

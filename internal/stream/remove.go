@@ -203,6 +203,7 @@ func (a *apply) delete(d Delete, r *Result) error {
 		return nil
 	}
 	if d.Erase {
+		a.purged = true // The log has the message too.
 		a.unaccount(seq)
 		a.indexSuperseded(seq, subj)
 		if _, err := a.tx.Erase(seq); err != nil {

@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"cmp"
 	"fmt"
 	"sync"
 
@@ -114,6 +115,18 @@ func (a *allocator) prepare() {
 	a.request()
 }
 
+// prepareAfter is prepare for an active segment that ends early, after used bytes. A quiet log then gets a small successor,
+// because the next roll would waste most of a large one too.
+func (a *allocator) prepareAfter(used int64) {
+	f := &a.l.files
+	f.Lock()
+	defer f.Unlock()
+	if !f.making && !f.spareFits() {
+		f.endsAt = used
+	}
+	a.request()
+}
+
 // request is prepare for a caller that holds l.files.
 func (a *allocator) request() {
 	if f := &a.l.files; !f.making && !f.spareFits() {
@@ -129,7 +142,8 @@ func (a *allocator) createSpare() error {
 	f := &a.l.files
 	f.Lock()
 	active, small, least := f.active, f.spare, int64(f.wanted+2)*sectorSize
-	f.spare = nil
+	previous := cmp.Or(f.endsAt, active.size)
+	f.spare, f.endsAt = nil, 0
 	f.Unlock()
 	var spare *segment
 	var err error
@@ -138,7 +152,7 @@ func (a *allocator) createSpare() error {
 		err = a.removeSegment(small.number)
 	}
 	if err == nil {
-		spare, err = a.createFitting(active.number+1, max(a.segmentSize(active.size), least), max(least, segmentBytesLeast))
+		spare, err = a.createFitting(active.number+1, max(a.segmentSize(previous), least), max(least, segmentBytesLeast))
 	}
 	if err != nil && !vfs.IsNoSpaceError(err) {
 		_ = a.l.fail(err) // Fail the log before the writer wakes up.

@@ -14,21 +14,28 @@ import (
 // ErrNoRoom is returned by Roll and Retire if they would take more disk space than their caller allows.
 var ErrNoRoom = errors.New("wal: too little free disk space to retire segments")
 
-// Roll makes the log start a new segment soon, and passes its number to done. From that segment on, the log has no entry
-// that was compacted or removed before the call. Roll takes at most space bytes. done is called as for Submit.
-func (l *Log) Roll(space int64, done func(below uint64, err error)) {
+// Rolled is the outcome of Roll.
+type Rolled struct {
+	Below  uint64 // the number of the new segment
+	Unused int64  // the bytes of the previous one that were prepared in vain
+}
+
+// Roll makes the log start a new segment soon. From that segment on, the log has no entry that was compacted or removed
+// before the call. Roll takes at most space bytes. done is called as for Submit.
+func (l *Log) Roll(space int64, done func(Rolled, error)) {
 	l.Sync(func(err error) { // Earlier submissions, including relocations, may still have such entries.
 		w := &l.w
-		if err == nil && !l.files.spareReady(0) && l.allocator.segmentSize(w.active.size) > space {
+		used := int64(w.next) * sectorSize
+		if err == nil && !l.files.spareReady(0) && l.allocator.segmentSize(used) > space {
 			err = ErrNoRoom
 		}
 		if err != nil {
-			done(0, err)
+			done(Rolled{}, err)
 			return
 		}
 		w.rollBelow = w.active.number + 1
-		l.allocator.prepare()
-		done(w.rollBelow, nil)
+		l.allocator.prepareAfter(used)
+		done(Rolled{Below: w.rollBelow, Unused: w.active.size - used}, nil)
 	})
 }
 
@@ -59,14 +66,15 @@ func (f *segmentFiles) anyBelow(number uint64) bool {
 
 // Retirement is the outcome of one call of Retire.
 type Retirement struct {
-	Done  bool      // the segments are deleted
-	Large []GroupID // the groups that were not relocated because they exceed LargeBytes
+	Done   bool      // the segments are deleted
+	Copied int64     // the bytes that were relocated
+	Large  []GroupID // the groups that were not relocated because they exceed LargeBytes
 }
 
 // LargeBytes is the size above which relocating a group noticeably delays other writes, because it is one batch.
 func (l *Log) LargeBytes() int64 { return l.o.CacheBytes / 2 }
 
-// Retire relocates about one batch of the groups that need a segment before below, which is a result of Roll. It takes
+// Retire relocates about one batch of the groups that need a segment before below, which is from Roll. It takes
 // at most space bytes, and includes large groups only if large is set. done is called as for Submit.
 func (l *Log) Retire(below uint64, space int64, large bool, done func(Retirement, error)) {
 	l.Sync(func(err error) {
@@ -94,20 +102,19 @@ func (r *reclaimer) retire(below uint64, space int64, large bool) (out Retiremen
 	}
 	r.look.Store(true)
 	space -= r.measure().segment
-	moved := int64(0)
 	// Segments are deleted oldest first, so copying past a group that stays would only take space.
 	for _, p := range r.pinners(0) {
 		switch {
 		case p.oldest >= below:
 		case p.bytes > r.l.LargeBytes() && (!large || p.stays):
 			out.Large = append(out.Large, p.g.id)
-		case err != nil, out.Large != nil, moved > 0 && moved+p.bytes > r.l.o.BatchBytes:
-		case moved+p.bytes > space:
+		case err != nil, out.Large != nil, out.Copied > 0 && out.Copied+p.bytes > r.l.o.BatchBytes:
+		case out.Copied+p.bytes > space:
 			err = ErrNoRoom
 		case p.stays || !r.move(p.g):
 			err = fmt.Errorf("wal: cannot relocate group %d", p.g.id)
 		default:
-			moved += p.bytes + runOverhead
+			out.Copied += p.bytes + runOverhead
 		}
 	}
 	return out, err

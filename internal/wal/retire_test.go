@@ -15,7 +15,7 @@ import (
 )
 
 func roll(l *Log, space int64) (below uint64, err error) {
-	l.Roll(space, func(n uint64, failed error) { below, err = n, failed })
+	l.Roll(space, func(r Rolled, failed error) { below, err = r.Below, failed })
 	for l.Step() {
 	}
 	return below, err
@@ -75,6 +75,26 @@ func TestRollTakesNoSpaceThatItWasNotGiven(t *testing.T) {
 	defer l.Close()
 	if _, err := roll(l, 1000); !errors.Is(err, ErrNoRoom) || l.files.spare != nil {
 		t.Fatal(err)
+	}
+}
+
+// A roll wastes the rest of a segment, so a quiet log must not get large ones.
+func TestRollsOfAQuietLogWasteLittle(t *testing.T) {
+	l := testLog(t, vfs.NewMem(), func(o *Options) { o.SegmentBytes = 4 * segmentBytesFirst })
+	defer l.Close()
+	ref := newReference()
+	for i := range uint64(4) {
+		ref.submit(t, l, Update{Group: 1, Entries: entries(1, i+1, i+2, 1, 600)})
+		var out Rolled
+		l.Roll(math.MaxInt64, func(r Rolled, _ error) { out = r })
+		for l.Step() {
+		}
+		if out.Unused > segmentBytesFirst || out.Unused < segmentBytesFirst/2 {
+			t.Fatalf("roll %d: %+v", i, out)
+		}
+		if _, err := retire(l, out.Below, math.MaxInt64, true, func() {}); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 

@@ -36,6 +36,9 @@ const KindQuota = "quota"
 // KindSpace marks a disk that is nearly full, or the undo values that a full one has cost. It does not delay a restart either.
 const KindSpace = "space"
 
+// KindSweep marks a delayed sweep of purged values. It does not delay a restart, after which the sweep continues.
+const KindSweep = "sweep"
+
 const fullDiskRemedy = "free some space, or shrink the retention windows, which keep deleted values, and then delete keys " +
 	"(in a bucket with history, also run `cleat kv compact`)"
 
@@ -105,6 +108,9 @@ func (v *View) Problems(want Expectations) []Problem {
 		for _, w := range s.Warnings {
 			switch peer := v.Server(w.Peer); {
 			case w.Type == monitor.HealthQuota: // See quotaProblems.
+			case w.Type == monitor.HealthSweep:
+				add(Warning, "server %s: %s", s.Name, w.Warning)
+				all[len(all)-1].Kind = KindSweep
 			case w.Type == monitor.HealthRebuild:
 				add(Warning, "server %s: %s%s", s.Name, w.Warning, v.rebuildAdvice(s, w))
 			case w.Peer == "" || peer == nil || peer.Online: // An offline peer is reported as a problem of its own.

@@ -146,6 +146,7 @@ func (c *Checker) Applied(r *replica.Replica) {
 	if f.Frozen == nil {
 		return
 	}
+	storage.NameReader(f.Frozen, "a comparison of replicas")
 	job := &checkJob{g: c.Member(r.Group()), member: r.ID(), frozen: f.Frozen}
 	// Compute a digest only for a recent Compare command. An old one is being replayed from the log after a restart.
 	if job.g != nil && time.Duration(c.opts.WallClock()-f.Stamp) < checkStale {

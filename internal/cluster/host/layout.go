@@ -21,7 +21,7 @@ const (
 	DamagedDir  = "damaged" // health records and quarantined replicas
 	GenesisFile = "genesis" // the accepted bootstrap proposal
 	SeenFile    = "peers"   // the log positions that peers have reported
-	SweepFile   = "sweeps"  // the replicas whose purged values may still be on disk
+	SweepFile   = "sweeps"  // the replicas whose purged values may still be on disk, and the budget for sweeping them
 	RemovedMark = "removed" // the server must join under a new id
 
 	// Present only during a recovery.

@@ -54,7 +54,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	view, expired := new(heldView), source.ExpiryBacklog()
 	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
 		if spec, refused = s.planStart(r, log, &cfg); refused == nil && (consumer.HoldsFirst(&cfg) || expired != nil && consumer.IsWatcher(&cfg)) {
-			view.hold(source, r, &spec, expired)
+			view.hold(source, r, cfg.Name, &spec, expired)
 		}
 		if _, asks := cfg.View(); asks {
 			start = &api.WatchStart{View: spec.View, MissedDeletes: spec.MissedDeletes(r), Removals: cfg.FeedMode() != ""}

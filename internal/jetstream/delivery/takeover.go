@@ -40,7 +40,7 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 			spec.FeedStart.Log = log
 			s.planView(r, &spec, from)
 			if from <= spec.View.Revision {
-				view.hold(source, r, &spec, expired)
+				view.hold(source, r, w.Config.Name, &spec, expired)
 			}
 		}
 		// Force the client to create a new consumer (see sequenceJump) in three cases:

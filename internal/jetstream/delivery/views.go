@@ -3,6 +3,7 @@ package delivery
 import (
 	"container/list"
 	"math"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,8 +41,9 @@ type heldView struct {
 }
 
 // hold makes a new consumer read its initial values from r, the *stream.FrozenView on which it is planned.
-func (v *heldView) hold(source *stream.Stream, r storage.Reader, spec *consumer.Spec, expired func(*storage.Message) bool) {
+func (v *heldView) hold(source *stream.Stream, r storage.Reader, name string, spec *consumer.Spec, expired func(*storage.Message) bool) {
 	spec.First, spec.Expired = r.(*stream.FrozenView).Keep(), expired
+	storage.NameReader(spec.First, "the watcher or consumer "+strconv.Quote(name))
 	v.size, v.written = int64(source.StoredBytes()), int64(source.WrittenBytes())
 }
 

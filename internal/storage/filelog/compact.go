@@ -199,6 +199,7 @@ func (e *Engine) compact(c *compaction) (done bool, err error) {
 		if err := out.writeAt(buf, offset); err != nil {
 			return false, err
 		}
+		e.dir.rewritten.Add(int64(len(buf)))
 		e.publishMoves(out, offset, buf, moves)
 	}
 	if err != nil {

@@ -81,10 +81,10 @@ func testDeferredCopies(t *testing.T, seed uint64) {
 			w.must(err)
 		case n < 45: // Sweeps take their steps between the changes.
 			if sweep == nil {
-				sweep = w.BeginSweep()
+				sweep = w.BeginSweep(storage.SweepOptions{})
 			}
-			_, done, err := sweep(1 << 30)
-			if done || errors.Is(err, storage.ErrSweepPinned) {
+			p, err := sweep(1 << 40)
+			if _, pinned := errors.AsType[*storage.PinnedError](err); p.Done || pinned {
 				sweep, err = nil, nil
 			}
 			w.must(err)

@@ -21,6 +21,8 @@ type dir struct {
 	last   atomic.Uint32 // file number given out last
 	broken atomic.Pointer[error]
 
+	rewritten atomic.Int64 // bytes written to index files, and by compactions and sweeps
+
 	// owned guards released, and is held while discard removes a file.
 	owned    sync.Mutex
 	released bool
@@ -33,6 +35,9 @@ func newDir(fs vfs.FS, root, name string) *dir {
 		id:   durable.Sum([]byte(name)),
 	}
 }
+
+// name returns the engine's name.
+func (d *dir) name() string { return d.fs.PathBase(d.root) }
 
 func (d *dir) path(name string) string { return d.fs.PathJoin(d.root, name) }
 

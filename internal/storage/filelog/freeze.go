@@ -13,8 +13,26 @@ type frozen struct {
 	kept []*block
 }
 
+// listed is a frozen view that a sweep can name.
+type listed struct {
+	*frozen
+	*storage.OpenReader
+}
+
 // Freeze implements storage.Engine.
 func (e *Engine) Freeze() storage.Frozen {
+	reader := e.readers.Add(e.dir.name())
+	return listed{e.freeze(), reader}
+}
+
+// Release implements storage.Frozen.
+func (l listed) Release() {
+	l.frozen.Release()
+	l.End()
+}
+
+// freeze is Freeze for the engine's own short reads.
+func (e *Engine) freeze() *frozen {
 	for {
 		f := &frozen{view: e.View()}
 		if f.keep() || e.closed.Load() {

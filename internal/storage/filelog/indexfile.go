@@ -102,6 +102,7 @@ func (x *indexFile) write() (err error) {
 		return fmt.Errorf("storage: write %s at %d: %w", x.path(), x.end, err)
 	}
 	x.end += int64(len(x.buf))
+	x.dir.rewritten.Add(int64(len(x.buf)))
 	return nil
 }
 

@@ -20,8 +20,9 @@ var errErased = errors.New("storage: too many messages were erased while the sna
 func (e *Engine) WriteSnapshot(w io.Writer) (storage.Applied, error) {
 	rescued := e.rescues.begin() // Before the view is taken, so that no erasure is missed.
 	defer e.rescues.end(rescued)
-	v := e.Freeze().(*frozen)
+	v := e.Freeze().(listed)
 	defer v.Release()
+	v.SetName(storage.SnapshotReaderName)
 	if e.closed.Load() {
 		return storage.Applied{}, errClosed
 	}

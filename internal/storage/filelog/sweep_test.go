@@ -19,6 +19,8 @@ func TestSweep(t *testing.T) {
 		}}
 		t.Run(name+"/RemovesValues", func(t *testing.T) { storagetest.SweepRemovesValues(t, k) })
 		t.Run(name+"/RemovesStates", func(t *testing.T) { storagetest.SweepRemovesStates(t, k) })
+		t.Run(name+"/Resumes", func(t *testing.T) { storagetest.SweepResumes(t, k) })
+		t.Run(name+"/BesideReaders", func(t *testing.T) { storagetest.SweepBesideReaders(t, k) })
 		t.Run(name+"/Waits", func(t *testing.T) { storagetest.SweepWaits(t, k) })
 	}
 }

@@ -70,8 +70,17 @@ func (c compactionContext) Done() <-chan struct{} {
 // compactionEnded runs under Pebble's lock, so it must not block.
 func (d *database) compactionEnded(info pebble.CompactionInfo) {
 	d.retries.compaction.note(info.Err)
+	if info.Reason != "move" {
+		d.noteWritten(info.Output.Tables)
+	}
 	if d.compactionsFail() {
 		d.stall.signal(info.Err)
+	}
+}
+
+func (d *database) noteWritten(tables []pebble.TableInfo) {
+	for i := range tables {
+		d.written.Add(int64(tables[i].Size))
 	}
 }
 

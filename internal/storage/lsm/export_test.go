@@ -21,6 +21,9 @@ func (e *Engine) Verify() error {
 	return e.end(g, v)
 }
 
+// WithBaseLevel sets the size of the level below L0, so that a small database has the shape of a large one.
+func WithBaseLevel(bytes int64) Option { return func(o *options) { o.baseLevelBytes = bytes } }
+
 // TableBytes returns the size of the tables in an engine's database.
 func TableBytes(e storage.Engine) int64 { return e.(*Engine).db.Metrics().Total().TablesSize }
 

@@ -6,17 +6,17 @@ import "github.com/cleatkv/cleat/internal/storage"
 // that the engine had then.
 type frozen struct {
 	Engine
-	g      *generation
-	number uint64 // see openSnapshots
+	*storage.OpenReader
+	g *generation
 }
 
 // Freeze implements storage.Engine.
 func (e *Engine) Freeze() storage.Frozen {
 	g, v := e.read()
-	number := e.db.snapshots.add()
+	reader := e.db.readers.Add(e.name)
 	snapshot := e.db.NewSnapshot()
 	v.r = snapshot
-	f := &frozen{g: &generation{keyed: g.keyed, st: v.state(), users: g.users}, number: number}
+	f := &frozen{g: &generation{keyed: g.keyed, st: v.state(), users: g.users}, OpenReader: reader}
 	f.db, f.name, f.snapshot, f.origin = e.db, e.name, snapshot, e
 	f.current.Store(f.g)
 	if err := v.close(); err != nil {
@@ -44,6 +44,6 @@ func (f *frozen) Last() (uint64, int64) { return f.g.st.LastSeq, f.g.st.LastTime
 // Release implements storage.Frozen.
 func (f *frozen) Release() {
 	_ = f.snapshot.Close() // It never fails.
-	f.db.snapshots.remove(f.number)
 	f.g.users.release()
+	f.End()
 }

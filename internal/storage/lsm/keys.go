@@ -19,7 +19,7 @@ import (
 //	history 'H'  | length of subject 4, big endian | subject | seq 8, big endian   -> nothing; for subjects of more than two messages
 //	expiry 'E'   | expires 8, big endian | seq 8, big endian                       -> nothing
 //	aux 'A'      | key                                    -> value
-//	erased 'X'   | seq 8, big endian                      -> nothing; the message's bytes are still to be got rid of
+//	erased 'X'   | seq 8, big endian                      -> nothing; written by releases up to 0.13, and ignored
 //
 // Number 0 is the store's own:
 //
@@ -35,7 +35,6 @@ const (
 	kindHistory = 'H'
 	kindExpiry  = 'E'
 	kindAux     = 'A'
-	kindErased  = 'X'
 
 	kindName    = 'N'
 	kindLast    = 'L'

@@ -51,7 +51,6 @@ type Engine struct {
 
 	change sync.Mutex // held from Begin to Commit or Discard, and while a snapshot becomes the state
 	work   sync.Mutex // held by background work, which may take change but not the reverse
-	erased bool       // guarded by change: there is something to be got rid of
 
 	scrubbed uint64 // the table that Scrub has read last; guarded by work
 }
@@ -307,22 +306,9 @@ func (e *Engine) Checkpoint() error {
 		return errClosed
 	}
 	e.change.Lock()
-	applied, dirty, erased := e.Applied(), e.dirty.Load(), e.erased
-	if erased && e.db.sending.Load() > 0 {
-		// No compaction drops what a snapshot still reads. Stay dirty, so that another checkpoint follows.
-		erased, dirty = false, dirty-1
-	} else {
-		e.erased = false
-	}
+	applied, dirty := e.Applied(), e.dirty.Load()
 	e.change.Unlock()
-	err := e.checkpoint(applied)
-	if err == nil && erased {
-		err = e.dispose()
-	}
-	if err != nil {
-		e.change.Lock()
-		e.erased = e.erased || erased
-		e.change.Unlock()
+	if err := e.checkpoint(applied); err != nil {
 		return err
 	}
 	e.dirty.Add(-dirty)
@@ -344,49 +330,6 @@ func (e *Engine) checkpoint(applied storage.Applied) error {
 	}
 	e.db.floor.raise(e.current.Load().keyed, d.Index)
 	return e.db.saveFloor()
-}
-
-// dispose removes the bytes of erased messages from the disk, by compacting their tombstones through all levels.
-func (e *Engine) dispose() error {
-	g, v := e.read()
-	var seqs []uint64
-	prefix := v.kind(kindErased)
-	for ok := v.seek(prefix, prefix); ok; ok = v.next(prefix) {
-		seqs = append(seqs, lastSeqOf(v.point.Key()))
-	}
-	if err := e.end(g, v); err != nil {
-		return err
-	}
-	compact := func(seq uint64) error { return e.db.compact(g.seq(kindMessage, seq), g.seq(kindMessage, seq+1)) }
-	if len(seqs) > 0 && e.db.compactionsFail() {
-		// Try without new tombstones first, so that each retry does not add a table to a full disk.
-		if err := compact(seqs[0]); err != nil {
-			return err
-		}
-	}
-	// A snapshot may have let a message and its tombstone reach the last level together. Only a newer tombstone makes
-	// a compaction rewrite that table.
-	again := e.db.NewBatch()
-	defer again.Close()
-	for _, seq := range seqs {
-		if err := again.Delete(g.seq(kindMessage, seq), nil); err != nil {
-			return err
-		}
-	}
-	if err := e.db.apply(again); err != nil {
-		return err
-	}
-	b := e.db.NewBatch()
-	defer b.Close()
-	for _, seq := range seqs {
-		if err := compact(seq); err != nil {
-			return err
-		}
-		if err := b.Delete(g.seq(kindErased, seq), nil); err != nil {
-			return err
-		}
-	}
-	return e.db.apply(b)
 }
 
 // Reclaimable implements storage.Engine. It counts the replaced states of all engines of the store, because the checkpoint

@@ -16,6 +16,11 @@ var kind = storagetest.Kind{Open: func(fs vfs.FS, dir string) (storage.Store, er
 	return lsm.OpenStore(fs, dir, lsm.WithMemTable(64<<10), lsm.WithCache(1<<20), lsm.WithReport(func(string) {}))
 }}
 
+// deep has several levels with a few MiB.
+var deep = storagetest.Kind{Open: func(fs vfs.FS, dir string) (storage.Store, error) {
+	return lsm.OpenStore(fs, dir, lsm.WithMemTable(1<<20), lsm.WithCache(4<<20), lsm.WithBaseLevel(256<<10))
+}}
+
 func TestEngineConformance(t *testing.T)        { storagetest.Conformance(t, kind) }
 func TestEngineMetamorphic(t *testing.T)        { storagetest.Metamorphic(t, kind, 3, 300) }
 func TestEngineUnreadableReported(t *testing.T) { storagetest.UnreadableReported(t, kind) }
@@ -55,13 +60,14 @@ func TestEngineErrorEveryOp(t *testing.T) {
 }
 
 func TestEngineConcurrent(t *testing.T)           { storagetest.Concurrent(t, kind, 1000) }
-func TestEngineEraseOverwrites(t *testing.T)      { storagetest.EraseOverwrites(t, kind) }
 func TestEngineDropAtomic(t *testing.T)           { storagetest.DropAtomic(t, kind) }
 func TestEngineScrubFindsDamage(t *testing.T)     { storagetest.ScrubFindsDamage(t, kind) }
 func TestEngineSnapshotIngestAtomic(t *testing.T) { storagetest.SnapshotIngestAtomic(t, kind) }
 
 func TestSweepRemovesValues(t *testing.T) { storagetest.SweepRemovesValues(t, kind) }
 func TestSweepRemovesStates(t *testing.T) { storagetest.SweepRemovesStates(t, kind) }
+func TestSweepResumes(t *testing.T)       { storagetest.SweepResumes(t, deep) }
+func TestSweepBesideReaders(t *testing.T) { storagetest.SweepBesideReaders(t, deep) }
 func TestSweepWaits(t *testing.T)         { storagetest.SweepWaits(t, kind) }
 
 func TestEngineDurableAppliedNeverAhead(t *testing.T) {

@@ -21,10 +21,9 @@ func (e *Engine) WriteSnapshot(w io.Writer) (storage.Applied, error) {
 	if e.closed.Load() {
 		return storage.Applied{}, errClosed
 	}
-	e.db.sending.Add(1)
-	defer e.db.sending.Add(-1)
 	f := e.Freeze().(*frozen)
 	defer f.Release()
+	f.SetName(storage.SnapshotReaderName)
 	if err := f.Err(); err != nil {
 		return storage.Applied{}, err
 	}
@@ -186,7 +185,6 @@ func (s *staged) Install(swap func(publish func())) error {
 		e.durable.applied = s.st.applied
 		e.durable.Unlock()
 		e.dirty.Store(0)
-		e.erased = false
 		e.err.Store(nil) // What could not be read is no longer a part of the state.
 	}
 	if swap == nil {

@@ -48,9 +48,9 @@ type database struct {
 	manual  manualCompactions
 	running atomic.Bool // see spaceWaitFS
 	bulk    *bulkSpans
-	sending atomic.Int32 // calls of WriteSnapshot in progress
+	written atomic.Int64 // bytes, by flushes and compactions
 
-	snapshots openSnapshots
+	readers   storage.Readers // the open snapshots
 	onDropped func()
 
 	failedSqueezes atomic.Uint64 // consecutive
@@ -65,12 +65,13 @@ type database struct {
 
 // options are what a server may set.
 type options struct {
-	cacheBytes    int64
-	memTableBytes uint64
-	fatal         func(error)
-	report        func(string)
-	beforeDurable func()
-	dropped       func()
+	cacheBytes     int64
+	memTableBytes  uint64
+	baseLevelBytes int64
+	fatal          func(error)
+	report         func(string)
+	beforeDurable  func()
+	dropped        func()
 }
 
 // The defaults of WithCache and WithMemTable.
@@ -115,12 +116,13 @@ func (d *database) options(o options) *pebble.Options {
 		MemTableStopWritesThreshold: 4,
 		L0CompactionThreshold:       2, // Compact after every flush, because each get would search what is left in L0.
 		L0StopWritesThreshold:       1000,
-		LBaseMaxBytes:               16 << 20, // A compaction of L0 may rewrite all of this level.
+		LBaseMaxBytes:               o.baseLevelBytes,
 		Logger:                      logger{end: d.end, report: o.report},
 		EventListener: &pebble.EventListener{
 			FlushEnd: func(info pebble.FlushInfo) {
 				d.retries.flush.note(info.Err)
 				if info.Err == nil && d.end.reason() == nil {
+					d.noteWritten(info.Output)
 					d.flushes.Add(1)
 					d.bulk.flushed()
 				}
@@ -151,11 +153,12 @@ func (d *database) options(o options) *pebble.Options {
 // engine: what a crash left of an InstallSnapshot or a Drop.
 func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 	o := options{
-		cacheBytes:    CacheBytes, // Memtables, two of them while one is flushed, take their part of it.
-		memTableBytes: MemTableBytes,
-		dropped:       func() {},
-		fatal:         func(err error) { slog.Error("Storage database failed", "dir", dir, "error", err) },
-		report:        func(text string) { slog.Error("Storage background operation failed", "dir", dir, "error", text) },
+		cacheBytes:     CacheBytes, // Memtables, two of them while one is flushed, take their part of it.
+		memTableBytes:  MemTableBytes,
+		baseLevelBytes: 16 << 20, // A compaction of L0 may rewrite all of this level.
+		dropped:        func() {},
+		fatal:          func(err error) { slog.Error("Storage database failed", "dir", dir, "error", err) },
+		report:         func(text string) { slog.Error("Storage background operation failed", "dir", dir, "error", text) },
 	}
 	for _, opt := range opts {
 		opt(&o)
@@ -519,12 +522,10 @@ func (s *Store) load(name string) (*Engine, error) {
 	}
 	v = &view{keyed: k, db: d, r: d.DB}
 	st := v.state()
-	prefix := v.kind(kindErased)
-	erased := v.seek(prefix, prefix)
 	if err := v.close(); err != nil {
 		return nil, err
 	}
-	e := &Engine{db: d, name: name, erased: erased}
+	e := &Engine{db: d, name: name}
 	e.current.Store(&generation{keyed: k, st: st, users: d.users(k)})
 	e.durable.flushes = ^uint64(0)
 	return e, nil

@@ -215,15 +215,6 @@ func (t *writing) seekFirst(seq uint64) {
 	_ = t.done(v) // Commit fails if this did.
 }
 
-// Erase is Remove that has the next checkpoint get rid of the message's bytes.
-func (t *writing) Erase(seq uint64) (bool, error) {
-	was, err := t.Remove(seq)
-	if was {
-		t.set(t.seq(kindErased, seq), nil)
-	}
-	return was, err
-}
-
 // SkipTo raises the last sequence.
 func (t *writing) SkipTo(seq uint64) error {
 	if seq < t.st.LastSeq {
@@ -304,9 +295,8 @@ func (t *writing) deleteSubject(subject string) {
 // tx is a change to an engine.
 type tx struct {
 	*writing
-	e      *Engine
-	erases bool
-	ended  bool
+	e     *Engine
+	ended bool
 }
 
 var _ storage.Tx = (*tx)(nil)
@@ -318,12 +308,9 @@ func (e *Engine) Begin() storage.Tx {
 	return &tx{writing: e.db.begin(g.keyed, g.st), e: e}
 }
 
-// Erase implements storage.Tx.
-func (t *tx) Erase(seq uint64) (bool, error) {
-	was, err := t.writing.Erase(seq)
-	t.erases = t.erases || was
-	return was, err
-}
+// Erase implements storage.Tx. Only a sweep removes the bytes, because a compaction for each message could rewrite the
+// database many times a day.
+func (t *tx) Erase(seq uint64) (bool, error) { return t.Remove(seq) }
 
 // Commit implements storage.Tx.
 func (t *tx) Commit(at storage.Applied) error {
@@ -343,7 +330,6 @@ func (t *tx) Commit(at storage.Applied) error {
 	e.current.Store(&generation{keyed: old.keyed, st: t.st, users: old.users})
 	e.unflushed.add(at.Index, size)
 	e.dirty.Add(size)
-	e.erased = e.erased || t.erases
 	return nil
 }
 

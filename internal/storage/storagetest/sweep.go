@@ -25,13 +25,29 @@ func sweep(of any) error {
 	if !ok {
 		return nil
 	}
-	return finishSweep(s.BeginSweep(), func() {})
+	return finishSweep(s.BeginSweep(storage.SweepOptions{}), func() {})
+}
+
+func beginSweep(e storage.Engine) storage.SweepStep {
+	return e.(storage.Sweeper).BeginSweep(storage.SweepOptions{})
+}
+
+// waitsFor returns the reader that an error of a sweep names, or "".
+func waitsFor(err error) string {
+	if pinned, ok := errors.AsType[*storage.PinnedError](err); ok {
+		return pinned.Reader + " of " + pinned.Engine
+	}
+	return ""
 }
 
 func finishSweep(step storage.SweepStep, between func()) error {
 	for range 10_000 {
-		if _, done, err := step(math.MaxInt64); done || err != nil {
+		p, err := step(math.MaxInt64)
+		if p.Done || err != nil {
 			return err
+		}
+		if p.Read+p.Written == 0 {
+			time.Sleep(time.Millisecond) // An engine may delete files in the background.
 		}
 		between()
 	}
@@ -111,15 +127,9 @@ func find(t *testing.T, fs vfs.FS, values []string) []string {
 	return found
 }
 
-// wantGone waits for the values to leave the disk, because an engine may delete files in the background.
 func wantGone(t *testing.T, fs vfs.FS, values []string) {
 	t.Helper()
-	found := find(t, fs, values)
-	for wait := 0; len(found) > 0 && wait < 50; wait++ {
-		time.Sleep(100 * time.Millisecond)
-		found = find(t, fs, values)
-	}
-	if len(found) > 0 {
+	if found := find(t, fs, values); len(found) > 0 {
 		t.Fatalf("%d of %d removed values are still on disk, such as %s", len(found), len(values), found[0])
 	}
 }
@@ -156,7 +166,7 @@ func SweepRemovesValues(t *testing.T, k Kind) {
 			}
 			reader.Release()
 			removed := slices.Clone(s.removed)
-			if err := finishSweep(e.(storage.Sweeper).BeginSweep(), func() { s.change(e) }); err != nil {
+			if err := finishSweep(beginSweep(e), func() { s.change(e) }); err != nil {
 				t.Fatal(err)
 			}
 			wantGone(t, disk, removed)
@@ -219,13 +229,14 @@ func SweepWaits(t *testing.T, k Kind) {
 		s.change(e)
 	}
 	reader, seen := e.Freeze(), s.model.clone()
+	storage.NameReader(reader, "a watcher")
 	for range 20 {
 		s.change(e)
 	}
 	if err := e.Checkpoint(); err != nil {
 		t.Fatal(err)
 	}
-	if err := sweep(e); !errors.Is(err, storage.ErrSweepPinned) {
+	if err := sweep(e); waitsFor(err) != "a watcher of e" {
 		t.Fatalf("with a reader: %v", err)
 	}
 	if d := allMessages(seen, reader); d != "" {
@@ -233,8 +244,9 @@ func SweepWaits(t *testing.T, k Kind) {
 	}
 	reader.Release()
 	s.change(e)
-	step := e.(storage.Sweeper).BeginSweep()
-	if _, _, err := step(10); !errors.Is(err, storage.ErrSweepSpace) {
+	step := beginSweep(e)
+	_, compactsItself := e.(storage.Squeezer) // It may have left the sweep nothing to do.
+	if _, err := step(10); !errors.Is(err, storage.ErrSweepSpace) && (err != nil || !compactsItself) {
 		t.Fatalf("without space: %v", err)
 	}
 	if err := finishSweep(step, func() {}); err != nil {

@@ -92,11 +92,12 @@ func (r *Rollout) healthy(ctx context.Context, servers int) (string, bool) {
 	return output, v != nil && onlyQuotas(v.Problems(clusterview.Expectations{Servers: servers, Lag: clusterview.LagMax}))
 }
 
-// onlyQuotas reports whether there are problems, and all of them are quotas. An empty list means that the check's warning is
-// already outdated. The caller then repeats the check, so that the operator does not see that warning as the final result.
+// onlyQuotas reports whether there are problems, and all of them are about quotas, space or sweeps. An empty list means that
+// the check's warning is already outdated. The caller then repeats the check, so that the operator does not see that warning as
+// the final result.
 func onlyQuotas(problems []clusterview.Problem) bool {
 	return len(problems) > 0 && !slices.ContainsFunc(problems, func(p clusterview.Problem) bool {
-		return p.Kind != clusterview.KindQuota && p.Kind != clusterview.KindSpace
+		return p.Kind != clusterview.KindQuota && p.Kind != clusterview.KindSpace && p.Kind != clusterview.KindSweep
 	})
 }
 
