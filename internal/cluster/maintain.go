@@ -19,7 +19,8 @@ import (
 )
 
 // When a stream is checkpointed: after this many bytes, or this long after the first write that
-// is not durable yet. Both bound what a restart has to replay. Small checkpoints then wait in a checkpointQueue.
+// is not durable yet. Both bound what a restart has to replay. Small checkpoints then wait in a checkpointQueue, and a
+// storage.Delayer may ask for a longer time.
 const (
 	checkpointBytes = 16 << 20
 	checkpointAge   = 10 * time.Second
@@ -85,7 +86,11 @@ func (u *upkeep) due(g wal.GroupID, e storage.Engine, since *time.Time, now time
 		*since = now
 		return n >= enough
 	}
-	if n < enough && now.Sub(*since) < checkpointAge {
+	age := checkpointAge
+	if d, ok := e.(storage.Delayer); ok && back == 0 && stale == 0 {
+		age = max(age, d.CheckpointAge(now))
+	}
+	if n < enough && now.Sub(*since) < age {
 		return false
 	}
 	*since = time.Time{}
@@ -103,6 +108,7 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	if !checkEngine(s, l) {
 		return false
 	}
+	adoptFlushes(s, l)
 	written := max(0, l.engine.Dirty()-l.dirty)
 	defer func() { l.dirty = l.engine.Dirty() }()
 	switch {
@@ -133,10 +139,26 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	}
 	more, err := l.compact(written)
 	s.report(err)
-	if l.queued && mayWait(l.engine) {
+	d, delays := l.engine.(storage.Delayer)
+	if (delays && d.CheckpointAge(now) > checkpointAge) || (l.queued && mayWait(l.engine)) {
 		return more
 	}
 	return more || l.engine.Dirty() > 0 || l.engine.Reclaimable() > 0
+}
+
+// adoptFlushes lets a flush of a shared database count as a stream's checkpoint, so that each stream does not cause one of its
+// own. s.maint is held.
+func adoptFlushes(s *Stream, l *local) {
+	d, ok := l.engine.(storage.Delayer)
+	if !ok {
+		return
+	}
+	advanced, err := d.AdoptFlushes()
+	s.report(err)
+	if r := s.rep.Load(); advanced && r != nil {
+		l.since = time.Time{}
+		s.shard.Call(r.Compact)
+	}
 }
 
 // checkpoint makes a stream's engine durable, truncates its log, and reports whether it succeeded. s.maint is held.

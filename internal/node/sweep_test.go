@@ -158,6 +158,7 @@ func TestSweepRemovesPurgedValues(t *testing.T) {
 				c.putSecret(kv)
 			}
 		}
+		c.must(c.server(2).Stream("$G", "KV_rocksdb").Machine().Checkpoint()) // The database would wait for more.
 		time.Sleep(12 * time.Second)
 		for _, file := range []string{".wal: ", "/block-", "/index-", ".sst: "} {
 			if !strings.Contains(strings.Join(c.found(2), "\n"), file) {

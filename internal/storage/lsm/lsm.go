@@ -52,7 +52,8 @@ type Engine struct {
 	change sync.Mutex // held from Begin to Commit or Discard, and while a snapshot becomes the state
 	work   sync.Mutex // held by background work, which may take change but not the reverse
 
-	scrubbed uint64 // the table that Scrub has read last; guarded by work
+	checkpointed uint64 // Durable at the last Checkpoint or AdoptFlushes; guarded by work
+	scrubbed     uint64 // the table that Scrub has read last; guarded by work
 }
 
 var _ storage.Engine = (*Engine)(nil)
@@ -313,6 +314,7 @@ func (e *Engine) Checkpoint() error {
 	}
 	e.dirty.Add(-dirty)
 	e.unflushed.after(applied.Index)
+	e.checkpointed = e.Durable().Index
 	return e.db.collect()
 }
 

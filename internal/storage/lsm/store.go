@@ -35,20 +35,22 @@ var _ storage.Store = (*Store)(nil)
 // database is what the engines share.
 type database struct {
 	*pebble.DB
-	fs      vfs.FS
-	dir     string
-	cache   *pebble.Cache
-	limit   cacheLimit
-	floor   *floor
-	flushes atomic.Uint64 // finished
-	damaged atomic.Pointer[string]
-	end     *ending
-	retries retries
-	stall   stallSignal
-	manual  manualCompactions
-	running atomic.Bool // see spaceWaitFS
-	bulk    *bulkSpans
-	written atomic.Int64 // bytes, by flushes and compactions
+	fs           vfs.FS
+	dir          string
+	cache        *pebble.Cache
+	limit        cacheLimit
+	floor        *floor
+	flushes      atomic.Uint64 // finished
+	damaged      atomic.Pointer[string]
+	end          *ending
+	retries      retries
+	stall        stallSignal
+	manual       manualCompactions
+	running      atomic.Bool // see spaceWaitFS
+	bulk         *bulkSpans
+	backlog      backlog
+	floorFlushes atomic.Uint64 // flushes when AdoptFlushes last saved the floor
+	written      atomic.Int64  // bytes, by flushes and compactions
 
 	readers   storage.Readers // the open snapshots
 	onDropped func()
@@ -119,10 +121,12 @@ func (d *database) options(o options) *pebble.Options {
 		LBaseMaxBytes:               o.baseLevelBytes,
 		Logger:                      logger{end: d.end, report: o.report},
 		EventListener: &pebble.EventListener{
+			FlushBegin: func(pebble.FlushInfo) { d.backlog.flushBegan() },
 			FlushEnd: func(info pebble.FlushInfo) {
 				d.retries.flush.note(info.Err)
 				if info.Err == nil && d.end.reason() == nil {
 					d.noteWritten(info.Output)
+					d.backlog.flushEnded()
 					d.flushes.Add(1)
 					d.bulk.flushed()
 				}
@@ -338,6 +342,7 @@ func (d *database) apply(b *pebble.Batch) error {
 	if err := d.end.reason(); err != nil {
 		return err
 	}
+	d.backlog.total.Add(int64(b.Len()) + backlogPerRecord*int64(b.Count()))
 	return d.explain(d.Apply(b, pebble.NoSync))
 }
 
@@ -525,7 +530,7 @@ func (s *Store) load(name string) (*Engine, error) {
 	if err := v.close(); err != nil {
 		return nil, err
 	}
-	e := &Engine{db: d, name: name}
+	e := &Engine{db: d, name: name, checkpointed: st.applied.Index}
 	e.current.Store(&generation{keyed: k, st: st, users: d.users(k)})
 	e.durable.flushes = ^uint64(0)
 	return e, nil

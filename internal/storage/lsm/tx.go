@@ -328,7 +328,8 @@ func (t *tx) Commit(at storage.Applied) error {
 	}
 	old := e.current.Load()
 	e.current.Store(&generation{keyed: old.keyed, st: t.st, users: old.users})
-	e.unflushed.add(at.Index, size)
+	e.db.backlog.total.Add(max(0, int64(old.st.Bytes)-int64(t.st.Bytes))) // Only a flush lets their space return.
+	e.unflushed.add(at.Index, size, e.db.flushes.Load())
 	e.dirty.Add(size)
 	return nil
 }

@@ -10,6 +10,7 @@ const unflushedGrain = 256 << 10
 type unflushed struct {
 	mu      sync.Mutex
 	commits []commitRun // ascending
+	flushes uint64      // of the database, at the last commit
 }
 
 type commitRun struct {
@@ -17,10 +18,12 @@ type commitRun struct {
 	bytes int64
 }
 
-func (u *unflushed) add(index uint64, bytes int64) {
+func (u *unflushed) add(index uint64, bytes int64, flushes uint64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if n := len(u.commits); n > 0 && u.commits[n-1].bytes < unflushedGrain {
+	flushed := flushes != u.flushes
+	u.flushes = flushes
+	if n := len(u.commits); n > 0 && !flushed && u.commits[n-1].bytes < unflushedGrain {
 		u.commits[n-1] = commitRun{index, u.commits[n-1].bytes + bytes}
 		return
 	}

@@ -1,0 +1,53 @@
+package node
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/sim/simfs"
+)
+
+// Buckets that become dirty at different times must share one flush an hour, and lose nothing that it has not reached.
+func TestLightLoadRarelyFlushesTheDatabase(t *testing.T) {
+	runSweeps(t, func(c *sweepCluster) {
+		var buckets []jetstream.KeyValue
+		for i := range 4 {
+			buckets = append(buckets, c.add(fmt.Sprint("b", i), "rocksdb", false))
+		}
+		time.Sleep(5 * time.Second) // The creation of a bucket flushes.
+		var flushes atomic.Int64
+		disk := c.disks[3].(*simfs.FS)
+		disk.SetHook(func(op simfs.Op) error {
+			if op.Kind == "create" && strings.HasSuffix(op.Path, "FLOOR.tmp") {
+				flushes.Add(1)
+			}
+			return nil
+		})
+		const minutes = 65
+		for minute := range minutes {
+			for _, kv := range buckets {
+				c.put(kv, "k", fmt.Sprint(minute))
+				time.Sleep(time.Minute / 4)
+			}
+		}
+		if n := flushes.Load(); n < 1 || n > 2 { // The second one is that of the first bucket to adopt the flush.
+			c.t.Errorf("the floor was saved %d times", n)
+		}
+		left := disk.CrashClone(simfs.Nothing, 1)
+		c.stop(3)
+		c.disks[3] = left
+		c.launch(3)
+		time.Sleep(10 * time.Second)
+		for _, kv := range buckets {
+			m := c.server(3).Stream("$G", "KV_"+kv.Bucket()).Machine()
+			if last := m.State().LastSeq; last != minutes+2 || m.Durable().Index < minutes-10 {
+				c.t.Errorf("%s has revision %d, and index %d is durable", kv.Bucket(), last, m.Durable().Index)
+			}
+		}
+	})
+}
