@@ -16,7 +16,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/archive"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // valueSource is where the value of a write comes from: the argument, standard input for "-", --file or --dir.
@@ -315,71 +314,27 @@ deletes them. Watchers see each delete. Keys that are written after the count ar
 				return r.deleteKeys(ctx, args[0], args[1], force)
 			}
 			r.warnOfPrefix(args[0], args[1])
-			return r.mark(ctx, args[0], args[1], force, "DELETE", "Delete key %s > %s?", "Skipping delete",
-				func(kv *kvclient.Writer) error { return kv.Delete(ctx, args[1]) })
+			return r.deleteKey(ctx, args[0], args[1], force)
 		}),
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "act without confirmation")
 	return cmd
 }
 
-func (k *kvCommand) purgeCommand() *cobra.Command {
-	var force bool
-	cmd := &cobra.Command{
-		Use:     "purge <bucket> <key>",
-		Short:   "Delete a key and its history, leaving only a marker",
-		Example: `  cleat kv purge CONFIG db.password`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			err := cli.Args("<bucket> <key>")(cmd, args)
-			switch {
-			case len(args) == 0 || !kv.ValidBucket(args[0]):
-				return err
-			case len(args) == 1:
-				return cli.WithHints(err, purgeHints(args[0], ">")...)
-			case err == nil && kv.ValidPattern(args[1]) && !kv.ValidKey(args[1]):
-				return cli.WithHints(cli.Usagef("invalid key: %q: purge takes one key, not a filter", args[1]), purgeHints(args[0], args[1])...)
-			}
-			return err
-		},
-		ValidArgsFunction: k.completeKey,
-		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			return r.mark(ctx, args[0], args[1], force, "PURGE", "Purge key %s > %s?", "Skipping purge",
-				func(kv *kvclient.Writer) error { return kv.Purge(ctx, args[1]) })
-		}),
-	}
-	cmd.Flags().BoolVarP(&force, "force", "f", false, "act without confirmation")
-	k.addTTLFlag(cmd, "the TTL of the purge marker")
-	return cmd
-}
-
-// purgeHints names the commands that remove all keys of a filter.
-func purgeHints(bucket, filter string) []string {
-	del, erase := "cleat kv del "+cli.Words(bucket, filter), "nats stream purge "+kv.StreamName(bucket)
-	if filter != ">" {
-		return []string{"to delete these keys, and notify their watchers: " + del,
-			"to erase them and their history, without notifying watchers: " + erase + " --subject " + cli.Words(kv.Subject(bucket, filter))}
-	}
-	return []string{"to delete all keys, and notify their watchers: " + del,
-		"to erase all keys and their history, without notifying watchers: " + erase,
-		"to delete the bucket itself: cleat kv del " + bucket}
-}
-
-// mark asks, then writes a marker over a key.
-func (r *clientRun) mark(ctx context.Context, bucket, key string, force bool, op, question, skipped string,
-	write func(*kvclient.Writer) error) error {
-	kv, err := r.Writable(ctx, bucket)
+func (r *clientRun) deleteKey(ctx context.Context, bucket, key string, force bool) error {
+	w, err := r.Writable(ctx, bucket)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
-	if err := r.confirm(ctx, force, fmt.Sprintf(question, bucket, key), skipped); err != nil {
+	if err := r.confirm(ctx, force, fmt.Sprintf("Delete key %s > %s?", bucket, key), "Skipping delete"); err != nil {
 		return err
 	}
-	if err := write(kv); err != nil {
+	if err := w.Delete(ctx, key); err != nil {
 		return r.ExplainWrite(ctx, err, bucket, key)
 	}
 	r.warnOfExtendedTTL(ctx, bucket)
 	if r.out.Structured() {
-		return r.out.Object(writeRecord{bucket, key, nil, op})
+		return r.out.Object(writeRecord{bucket, key, nil, "DELETE"})
 	}
 	return nil
 }

@@ -60,6 +60,7 @@ func keyRoutes() []route {
 		// because only a dry run is ever forwarded; a real delete is proposed through Raft.
 		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
 		{subject: api.CompactSubject + "*.>", kind: "key_compact_response", handle: keyHandler(keysCall.compact), reads: true},
+		{subject: api.SweepSubject + "*.>", kind: "key_sweep_response", handle: keyHandler(keysCall.sweep), reads: true},
 	}
 }
 
@@ -102,6 +103,7 @@ func clusterRoutes() []route {
 		{subject: "STREAM.SETTLED.*", kind: "stream_info_response", handle: func(c *call) { streamCall{c}.settled() }, decides: true, reads: true, servers: true},
 		{subject: recountRoute + "*", kind: "stream_recount_response", handle: func(c *call) { streamCall{c}.recount() }, decides: true, servers: true},
 		{subject: "STREAM.PAGE.*", kind: "stream_page_response", handle: func(c *call) { streamCall{c}.page() }, servers: true},
+		{subject: replicaSweepSubject + "*", handle: (*call).serveReplicaSweep, reads: true, servers: true},
 	}
 }
 

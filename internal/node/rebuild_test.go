@@ -67,6 +67,7 @@ var bucketRequests = []bucketRequest{
 	{"CLEAT.DELETE.KV_B.$KV.B.k#", `{"dry_run":true}`, `"keys":1`},
 	{"CLEAT.DELETE.KV_B.$KV.B.k#", "", `"keys":1`},
 	{"CLEAT.COMPACT.KV_B.$KV.B.>", "", `"removed":2`},
+	{"CLEAT.SWEEP.KV_B.$KV.B.k#", `{"revision":1}`, `"server":"n3"`},
 	{"STREAM.MSG.DELETE.KV_B", `{"seq":#,"no_erase":true}`, `"success":true`},
 	{"$KV.B.p#", "", `"seq"`},
 	{"STREAM.PURGE.KV_B", `{"filter":"$KV.B.p#"}`, `"purged":1`},

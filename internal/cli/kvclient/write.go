@@ -97,10 +97,9 @@ func (w *Writer) Delete(ctx context.Context, key string) error {
 	return err
 }
 
-// Purge replaces a key's history with a marker.
-func (w *Writer) Purge(ctx context.Context, key string) error {
-	_, err := w.write(ctx, natskv.Entry{Key: key, Operation: kv.Purge}, nil)
-	return err
+// Purge replaces a key's history with a marker, and returns its revision.
+func (w *Writer) Purge(ctx context.Context, key string) (revision uint64, err error) {
+	return w.write(ctx, natskv.Entry{Key: key, Operation: kv.Purge}, nil)
 }
 
 func (w *Writer) write(ctx context.Context, e natskv.Entry, expected *uint64) (uint64, error) {

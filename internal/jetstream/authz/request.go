@@ -96,6 +96,7 @@ var kinds = []kind{
 
 	{subject: api.DeleteKeysSubject + "*.>", action: grant.Write, secrets: noSecrets},
 	{subject: api.CompactSubject + "*.>", action: grant.Write, purges: true, secrets: noSecrets},
+	{subject: api.SweepSubject + "*.>", action: grant.Write, secrets: noSecrets},
 	{subject: "STREAM.PURGE.*", action: grant.Admin, keys: purgeKeys},
 	{subject: leaseGrant, byBucket: true, action: grant.Write, extent: some, secrets: noSecrets},
 	{subject: leaseRevoke, byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseRevokeDenied, secrets: noSecrets},
@@ -133,6 +134,7 @@ var peerKinds = []kind{
 	{subject: "CLEAT.LEASE.RENEWALS.*", byBucket: true},
 	{subject: "CLEAT.LEASE.TIME.*.*", byBucket: true},
 	{subject: "STREAM.PAGE.*"},
+	{subject: "CLEAT.REPLICAS.SWEEP.*"},
 }
 
 const (
