@@ -36,7 +36,7 @@ func (r *run) prepareSweep() func() {
 	r.must(err)
 	return func() {
 		r.must(stream.Purge(r.b.Context(), jetstream.WithPurgeSubject("$KV."+large.Name+".purged.*")))
-		r.cleat("kv", "purge", r.Name, "busy.0", "--force")
+		r.cleat("kv", "purge", r.Name, "busy.0", "--force", "--wait=30m") // Earlier tasks may have used its free sweep.
 		r.awaitSweeps()
 		info, err := stream.Info(r.b.Context())
 		r.must(err)

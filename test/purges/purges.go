@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/test/process"
 	"github.com/cleatkv/cleat/test/residue"
 	"github.com/cleatkv/cleat/test/wait"
@@ -21,6 +22,7 @@ import (
 // Load stores and purges a secret again and again, in a bucket of each engine on disk, so that the servers sweep.
 type Load struct {
 	t       testing.TB
+	js      jetstream.JetStream
 	secret  string
 	buckets []jetstream.KeyValue
 	stop    func()
@@ -29,7 +31,7 @@ type Load struct {
 // Start creates the buckets, and purges until Verify or the end of the test.
 func Start(t testing.TB, js jetstream.JetStream, replicas int) *Load {
 	t.Helper()
-	l := &Load{t: t, secret: rand.Text()}
+	l := &Load{t: t, js: js, secret: rand.Text()}
 	for _, engine := range []string{"file", "rocksdb"} {
 		wait.For(t, "a bucket for purges", func() error {
 			kv, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{
@@ -66,7 +68,8 @@ func (l *Load) storeAndPurge(kv jetstream.KeyValue) {
 	_ = kv.Purge(ctx, "password")
 }
 
-// Verify stops the load, and waits until no file of the servers has the secret. That can take a server's rest between sweeps.
+// Verify stops the load, and waits until no file of the servers has the secret. It demands the sweeps, which might
+// wait for their budget. That starts none that a server has lost.
 func (l *Load) Verify(servers ...*process.Server) {
 	l.t.Helper()
 	l.stop()
@@ -77,6 +80,10 @@ func (l *Load) Verify(servers ...*process.Server) {
 			}
 			if _, err := kv.Get(l.t.Context(), "kept"); err != nil {
 				return fmt.Errorf("the other key of %s: %w", kv.Bucket(), err)
+			}
+			demand := fmt.Sprintf("%s%sKV_%s.$KV.%[3]s.password", api.Prefix, api.SweepSubject, kv.Bucket())
+			if _, err := l.js.Conn().Request(demand, []byte(`{"revision":1}`), 5*time.Second); err != nil {
+				return fmt.Errorf("demand the sweep of %s: %w", kv.Bucket(), err)
 			}
 		}
 		err := Swept(l.secret, servers...)
