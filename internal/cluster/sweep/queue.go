@@ -75,7 +75,7 @@ func (q *Queue) HasRemovals() (has bool) {
 // Demand starts the sweep of a group's purges through index without regard to the budget, and returns its progress. It may be
 // repeated. The local replica must have applied index.
 func (q *Queue) Demand(g wal.GroupID, index uint64) (p Progress) {
-	q.with(func(s *schedule, now time.Time) { p = progressOf(s.demand(now, g, index)) })
+	q.with(func(s *schedule, _ time.Time) { p = progressOf(s.demand(g, index)) })
 	return p
 }
 

@@ -16,7 +16,9 @@ const (
 	tick = 100 * time.Millisecond // between the steps of running sweeps
 
 	// patience is how long a log is kept for a slow or absent member. With restTime, it must stay below the deadline.
-	patience = 10 * time.Minute
+	// A job that starts late still waits patienceMin, because its last purge may be new.
+	patience    = 10 * time.Minute
+	patienceMin = time.Minute
 
 	laneRate   = 8 << 20          // bytes per second that the engines process in each lane
 	smallBytes = 16 << 20         // the size up to which a replica is in the lane for small ones
@@ -50,6 +52,7 @@ type LocalReplica interface {
 type task struct {
 	job // as it was started; last is the index through which the log is truncated, or 0 for all that is applied
 
+	began   time.Time
 	replica LocalReplica // that step belongs to
 	step    storage.SweepStep
 	held    int64 // see storage.SweepProgress
@@ -137,7 +140,7 @@ func (r *runner) startTasks() {
 	}
 	r.queue.with(func(s *schedule, now time.Time) {
 		for _, j := range s.start(now) {
-			r.tasks = append(r.tasks, &task{job: j})
+			r.tasks = append(r.tasks, &task{job: j, began: now})
 		}
 	})
 	slices.SortFunc(r.tasks, func(a, b *task) int { return bySize(&a.job, &b.job) })
@@ -230,7 +233,7 @@ func (r *runner) truncate(t *task, pause time.Duration) error {
 		t.restored = false
 		r.sleep(pause)
 	}
-	return t.replica.Forget(t.last, r.elapsed(t.due, patience))
+	return t.replica.Forget(t.last, r.elapsed(t.due, patience) && r.elapsed(t.began, patienceMin))
 }
 
 // rewriteAtPace takes the steps of a task that its lane allows before the next tick.

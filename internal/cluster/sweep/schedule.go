@@ -23,7 +23,7 @@ const removedData wal.GroupID = 0
 type job struct {
 	group       wal.GroupID
 	since       time.Time // of the first purge that it covers
-	due         time.Time // its deadline counts from here; zero while it waits for the budget or for its predecessor
+	due         time.Time // its deadline counts from here; zero while it waits for the budget
 	first, last uint64    // the log indexes of its purges and snapshots; 0 if unknown
 	purged      bool      // the engine has removed values; otherwise it has only replaced its whole state
 	restored    bool      // it is from an earlier process, whose last checkpoint may not be on disk
@@ -91,15 +91,12 @@ func (s *schedule) note(now time.Time, g wal.GroupID, index uint64, purged bool)
 
 // demand exempts the jobs that cover a group's purges through index from the budget and the rests. It returns the first of
 // them, or nil if those purges are swept. The replica must have applied index, so that no later job can cover one.
-func (s *schedule) demand(now time.Time, g wal.GroupID, index uint64) (next *job) {
+func (s *schedule) demand(g wal.GroupID, index uint64) (next *job) {
 	for _, j := range []*job{s.pending[g], s.active[g]} {
 		if j == nil || j.first > index {
 			continue
 		}
 		j.demanded, next = true, j
-		if j.due.IsZero() {
-			j.due = now
-		}
 	}
 	return next
 }
@@ -190,7 +187,7 @@ func (s *schedule) goal(now time.Time) (bytes int64) {
 func (s *schedule) isLate(j *job, now time.Time) bool { return s.elapsed(j.since, now, day-restTime) }
 
 // mayStart reports whether only the delay and the rests can hold a pending job back. It stops the job's deadline while the
-// job waits for something that is no fault.
+// job waits for the budget.
 func (s *schedule) mayStart(j *job, now time.Time) bool {
 	affordable := j.demanded
 	switch {
@@ -200,14 +197,14 @@ func (s *schedule) mayStart(j *job, now time.Time) bool {
 	default:
 		affordable = s.budget.balance >= max(0, j.size)
 	}
-	if !affordable || s.active[j.group] != nil {
+	if !affordable {
 		j.due = time.Time{}
 		return false
 	}
 	if j.due.IsZero() {
 		j.due = now
 	}
-	return j.size >= 0
+	return j.size >= 0 && s.active[j.group] == nil
 }
 
 func (s *schedule) activate(j *job, now time.Time) {

@@ -139,15 +139,15 @@ func TestDemandIsOutsideTheBudget(t *testing.T) {
 		r.purge(1)
 		r.poll(time.Minute)
 		wanted, balance := r.index, r.budget.balance
-		r.demand(r.now, 1, wanted)
+		r.demand(1, wanted)
 		r.expectWait("a demanded sweep", r.await(1), 0, time.Second)
 		r.purge(1)
 		r.wrote(1, 2*gib, nil)
-		if p := progressOf(r.demand(r.now, 1, wanted)); p.Done || p.Written != 2*gib || r.budget.balance < balance {
+		if p := progressOf(r.demand(1, wanted)); p.Done || p.Written != 2*gib || r.budget.balance < balance {
 			t.Fatalf("%+v; the balance went from %d to %d", p, balance, r.budget.balance)
 		}
 		r.finish(r.now, 1)
-		if r.demand(r.now, 1, wanted) != nil || len(r.poll(time.Hour)) > 0 {
+		if r.demand(1, wanted) != nil || len(r.poll(time.Hour)) > 0 {
 			t.Fatal("the demand includes a later purge")
 		}
 	}
@@ -158,7 +158,7 @@ func TestDemandCoversTheJobBehindAnActiveOne(t *testing.T) {
 	r.purge(1)
 	r.await(1)
 	r.purge(1)
-	r.demand(r.now, 1, r.index)
+	r.demand(1, r.index)
 	if len(r.poll(time.Minute)) > 0 {
 		t.Fatal("a replica has two active jobs")
 	}
@@ -169,7 +169,7 @@ func TestDemandCoversTheJobBehindAnActiveOne(t *testing.T) {
 func TestDemandIncludesASnapshotBeyondItsIndex(t *testing.T) {
 	r := newRig(t, nil)
 	r.note(r.now, 1, 100, false)
-	if r.demand(r.now, 1, 50) == nil {
+	if r.demand(1, 50) == nil {
 		t.Error("the state that the snapshot has replaced may have the purged value")
 	}
 }
