@@ -229,7 +229,7 @@ func (o *origin) rollBack(m *moment) error {
 		return err
 	}
 	began := time.Now()
-	args := []string{"kv", "rollback", o.name, "--from-backup", continuous, "--to", m.time.Format(time.RFC3339Nano), "--force"}
+	args := []string{"kv", "rollback", o.name, ">", "--from-backup", continuous, "--to", m.time.Format(time.RFC3339Nano), "--force"}
 	out, err := o.account.cleat(args...)
 	if err != nil && (strings.Contains(out, "exceed") || strings.Contains(out, "has evicted")) { // buckets.md: "Raise the limit first".
 		o.logf("%v", err)

@@ -240,7 +240,10 @@ func (o *oracle) rolledBack(before *oracle, began time.Time, out string) rule {
 		was := before.keys[name]
 		if strings.Contains(out, "skipping "+name+":") {
 			// "the key is skipped and reported" if it belongs to a lease, or its earlier value has expired.
-			if want.value != "" && !want.newest().isLeased() && was.deadline.expiry != "lease" && !isShort(before.TTL) {
+			// So is a purged key, unless the filter is narrower than ">".
+			purged := strings.Contains(out, "skipping "+name+": purged")
+			leased := want.value != "" && (want.newest().isLeased() || was.deadline.expiry == "lease")
+			if want.value != "" && !leased && !purged && !isShort(before.TTL) {
 				return fmt.Errorf("it was skipped without a reason\n%s", out)
 			}
 			return sameValue(was, got)

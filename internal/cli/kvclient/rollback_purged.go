@@ -33,11 +33,10 @@ func (c Past) removedSince(ctx context.Context, b *natskv.Bucket, filter string,
 	for i := range now {
 		accounted[now[i].Key] = !now[i].Expiry
 	}
-	bucketTTL := cmp.Or(then.MaxAge, b.Info.Config.MaxAge)
 	removed := map[string]string{}
 	for i := range then.Entries {
 		e := &then.Entries[i]
-		temporary := e.TTL > 0 || (e.TTL == 0 && bucketTTL > 0)
+		temporary := e.TTL > 0 || (e.TTL == 0 && then.MaxAge > 0)
 		switch {
 		case e.Deleted, e.Erased, e.Leased, e.Expired: // It is not restored anyway.
 		case purged[e.Key]:
