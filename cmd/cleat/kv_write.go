@@ -28,6 +28,7 @@ type valueSource struct {
 
 func (v *valueSource) addFlag(fs *pflag.FlagSet) {
 	fs.StringVar(&v.file, "file", "", "read the value from a `FILE`, - for standard input")
+	fs.BoolVar(&v.allowEmpty, "allow-empty", false, "accept empty input")
 }
 
 // read returns the value, and what to echo of it: an argument as it is, of anything read nothing. arg
@@ -47,8 +48,10 @@ func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo
 			return nil, "", err
 		}
 		defer f.Close()
-		value, err = readValue(ctx, f, v.file)
+		value, err = v.readInput(ctx, f, v.file)
 		return value, "", err
+	case arg != nil && *arg != "-" && v.allowEmpty:
+		return nil, "", cli.Usagef("--allow-empty applies only to a value from standard input, --file or --dir")
 	case arg != nil && *arg != "-":
 		warnOfFileReference(*arg)
 		return []byte(*arg), *arg, nil
@@ -57,8 +60,22 @@ func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo
 		e.Hints = []string{`give it as an argument ("" is the empty value), use --file, or pass - to read standard input`}
 		return nil, "", e
 	}
-	value, err = readValue(ctx, os.Stdin, "standard input")
+	value, err = v.readInput(ctx, os.Stdin, "standard input")
 	return value, "", err
+}
+
+// readInput refuses empty standard input and an empty pipe, because the command that feeds them may have failed.
+func (v *valueSource) readInput(ctx context.Context, f *os.File, name string) ([]byte, error) {
+	value, err := readValue(ctx, f, name)
+	if err != nil || len(value) > 0 || v.allowEmpty {
+		return value, err
+	}
+	info, err := f.Stat()
+	piped := err != nil || info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0
+	if f == os.Stdin || name == "/dev/stdin" || piped {
+		return nil, cli.Usagef("%s is empty, so nothing was written; to store the empty value, pass --allow-empty", name)
+	}
+	return value, nil
 }
 
 // same reports whether two values of this source have the same content.
@@ -136,8 +153,8 @@ func (r *clientRun) storeValue(ctx context.Context, bucket, key string, v *value
 		return written{}, adviseOnDirSize(r.ExplainWrite(ctx, err, bucket, key), err, v.dir, len(value))
 	case err != nil:
 		return written{}, r.ExplainWrite(ctx, err, bucket, key)
-	case len(value) == 0 && (arg == nil || *arg == "-"):
-		note("warning: the input was empty, so key " + key + " now has an empty value")
+	case len(value) == 0 && v.file != "" && !v.allowEmpty:
+		note("warning: file " + v.file + " is empty, so key " + key + " now has an empty value")
 	}
 	if r.zeroTTL && err == nil {
 		kv.WarnOfZeroTTL(ctx, key)
@@ -157,11 +174,12 @@ func (k *kvCommand) putCommand() *cobra.Command {
 		Long: `Sets the value of a key.
 
 Without a value, or with "-", the value is read from standard input. That and --file are limited to 64 MiB.
+Empty standard input is refused without --allow-empty, because the command before the pipe may have failed.
 
 --dir stores a directory as one gzipped tar, for export --dir. It keeps contents, names, empty directories and the
 executable bit, leaves out .git, and refuses symbolic links and special files. Every reader of the key gets every file,
-so it refuses one that git ignores and only its owner may read, until --exclude or --include names it. It warns of other
-files that are private or ignored.
+so it refuses one that git ignores, until --exclude or --include names it. If git ignores the whole directory, it refuses
+only the files that just their owner may read. It warns of other private files.
 
 --wait then waits as kv rollout does, but for this value only; with --if-changed, also if the key already had it. It
 exits with 0 once all hosts have applied the value and the key has had no other since. It exits with 1 as soon as a host
@@ -191,7 +209,7 @@ the write.`,
 	cmd.Flags().StringVar(&v.dir, "dir", "", "store a `DIRECTORY` as the value")
 	v.exclude.add(cmd)
 	cmd.Flags().Var(&v.include, "include", "with --dir, accept the private or ignored files that match this `PATTERN`; may be repeated")
-	cmd.Flags().BoolVar(&v.allowEmpty, "allow-empty", false, "with --dir, accept a directory without files")
+	cmd.Flags().Lookup("allow-empty").Usage = "accept empty input, or a directory without files"
 	cmd.Flags().BoolVar(&ifChanged, "if-changed", false, "write nothing if the key already has this value")
 	rollout.add(cmd, "wait at most this long until all hosts have applied the value; needs --reports")
 	k.addTTLFlag(cmd, keyTTLUsage)
@@ -203,8 +221,6 @@ the write.`,
 		switch dir := cmd.Flags().Changed("dir"); {
 		case ifChanged && (k.ttl > 0 || k.lease != ""):
 			return cli.Usagef("--if-changed cannot be combined with --ttl or --lease, because only a write sets them")
-		case v.allowEmpty && !dir:
-			return cli.Usagef("--allow-empty requires --dir")
 		case v.exclude != nil && !dir:
 			return cli.Usagef("--exclude requires --dir")
 		case v.include != nil && !dir:
