@@ -1,4 +1,4 @@
-"""Each test fails if nats-py changes a private name that cleat_lock/_private.py uses."""
+"""Each test fails if nats-py changes a private name that cleatkv/_private.py uses."""
 
 import asyncio
 import os
@@ -8,7 +8,7 @@ from urllib.parse import ParseResult, urlparse
 from support import ServerTest
 from test_client import ignore, until
 
-from cleat_lock._private import PatchedClient, drop_abandoned_socket
+from cleatkv._private import PatchedClient, drop_abandoned_socket
 
 
 class PrivateTest(ServerTest):

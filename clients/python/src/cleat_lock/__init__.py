@@ -1,9 +1,14 @@
-"""Distributed locks with fencing tokens, and transactions, on a cleat server."""
+"""Locks with fencing tokens, and transactions, on the program's own nats-py connection. The code is in cleatkv."""
 
-from ._bucket import Connection
-from ._errors import KeyOccupied, LockBusy, LockError, LockLost, LockTimeout, LockUnsupported, OutcomeUnknown
-from ._lock import Lock, lock, try_lock
-from ._transaction import Transaction, update
+from cleatkv._api import Connection
+from cleatkv._errors import Error, KeyOccupied, LockBusy, Lost, OutcomeUnknown, Timeout, Unsupported
+from cleatkv._lock import Lock, lock, try_lock
+from cleatkv._transaction import Transaction, update
+
+LockError = Error
+LockLost = Lost
+LockTimeout = Timeout
+LockUnsupported = Unsupported
 
 __all__ = [
     "Connection",

@@ -8,19 +8,18 @@ from json import dumps
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
-from cleat_lock import Lock, LockUnsupported, Transaction
-from cleat_lock._bucket import EXPECTED_REVISION, Message, Unavailable, direct_reply
-from cleat_lock._contender import NANOSECONDS, Contender
-from cleat_lock._lock import locked
-from cleat_lock._transaction import Update
-from cleat_lock._values import UNSET, Duration, encode, int64, lifetime, ttl_seconds
-
+from ._api import EXPECTED_REVISION, Message, Unavailable, direct_reply
+from ._contender import NANOSECONDS, Contender
 from ._core import Core, timeout_seconds
 from ._entry import Entry
+from ._errors import Unsupported
 from ._feed import check_filter
 from ._lease import Lease, leased
+from ._lock import Lock, locked
 from ._opening import Opening
 from ._register import Registration
+from ._transaction import Transaction, Update
+from ._values import UNSET, Duration, encode, int64, lifetime, ttl_seconds
 from ._view import View
 
 T = TypeVar("T")
@@ -129,7 +128,7 @@ class Bucket:
                 unserved += 1
                 if unserved < UNSERVED_MAX:
                     raise
-                raise LockUnsupported(f"cannot {action}: upgrade the servers to cleat 0.13 or later") from None
+                raise Unsupported(f"cannot {action}: upgrade the servers to cleat 0.13 or later") from None
 
         return await core.persist(action, attempt, timeout, once=ttl is not None)
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
-from cleat_lock._private import PatchedClient
+from ._private import PatchedClient
 
 PING_INTERVAL = 0.75
 SILENCE_MAX = 2.6

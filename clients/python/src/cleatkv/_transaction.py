@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from time import monotonic
 from typing import Any, Protocol, TypeVar
 
-from ._bucket import (
+from ._api import (
     INCOMPLETE_BATCH,
     LEASE_ENDED,
     RETRY_PAUSE,
     WRONG_REVISION,
-    Bucket,
+    Api,
     Connection,
     Entry,
     Reading,
@@ -25,7 +25,7 @@ from ._bucket import (
     error_code,
     settled,
 )
-from ._errors import LockError, LockTimeout
+from ._errors import Error, Timeout
 from ._values import LEASE_HEADER, TTL_HEADER, UNSET, Duration, Leased, encode, int64, lifetime
 
 T = TypeVar("T")
@@ -60,7 +60,7 @@ class Changed(Exception):
 class Transaction:
     """One run of the function that `update` calls. If a method fails, the run fails, even if the function goes on."""
 
-    def __init__(self, bucket: Bucket, reading: Reading, fence: Fence | None) -> None:
+    def __init__(self, bucket: Api, reading: Reading, fence: Fence | None) -> None:
         self._bucket, self._reading, self._fence = bucket, reading, fence
         self._prefetched: dict[str, Entry] = {}
         self._reads: dict[str, Entry] = {}
@@ -102,11 +102,11 @@ class Transaction:
         with self._using(key, writing=True):
             _, value, headers = self._current(key)  # A concurrent add may have written it since the get.
             if value is not None and not re.fullmatch(rb"\s*[-+]?\d{1,64}\s*", value):
-                raise LockError(f"cannot add to {key}: the value is not a 64-bit integer")
+                raise Error(f"cannot add to {key}: the value is not a 64-bit integer")
             before = int(value or 0)
             total = before + int64(amount, "amount")
             if min(before, total) < -(2**63) or max(before, total) >= 2**63:
-                raise LockError(f"cannot add to {key}: the counter would overflow")
+                raise Error(f"cannot add to {key}: the counter would overflow")
             kept = {name: headers[name] for name in (TTL_HEADER, LEASE_HEADER) if name in headers}
             self._writes[key] = Step("put", key, value=b"%d" % total, headers=kept | lifetime(ttl, None))
             return total
@@ -165,7 +165,7 @@ class Transaction:
 class Update:
     """The attempts of one transaction."""
 
-    def __init__(self, bucket: Bucket, fence: Fence | None, timeout: float | None) -> None:
+    def __init__(self, bucket: Api, fence: Fence | None, timeout: float | None) -> None:
         if timeout is not None and not timeout > 0:
             raise ValueError(f"invalid timeout {timeout}: use seconds above 0")
         self._bucket, self._fence, self._timeout = bucket, fence, timeout
@@ -197,7 +197,7 @@ class Update:
             if self._timeout is not None and monotonic() + pause - began >= self._timeout:
                 break
             await asyncio.sleep(pause)
-        raise LockTimeout(f"cannot update {self._bucket.name} within {self._timeout} s: {obstacle}")
+        raise Timeout(f"cannot update {self._bucket.name} within {self._timeout} s: {obstacle}")
 
     async def _attempt(self, tx: Transaction, work: Callable[[Transaction], Awaitable[T]]) -> T:
         try:
@@ -232,7 +232,7 @@ class Update:
                 self._fence.require_held((await self._bucket.get(self._fence.key, tx._reading.direct)).revision)
             for step in steps:  # The server protects a lock by refusing even its current revision.
                 if LEASE_HEADER in step.headers and step.revision and step.revision == actual_revision(reply):
-                    raise LockError(f"cannot write {step.key}: the key is a lock")
+                    raise Error(f"cannot write {step.key}: the key is a lock")
             raise Changed
         if error_code(reply) == LEASE_ENDED:  # If add has kept that lease, its key has changed as well.
             await tx._validate(always=True)
@@ -260,4 +260,4 @@ async def update(
     `timeout` seconds. An unconfirmed commit is never repeated, and raises OutcomeUnknown. After that or a cancellation,
     the writes may be stored; after any other exception, they are not.
     """
-    return await Update(Bucket(nc, bucket, domain, switch_servers), None, timeout).run(work)
+    return await Update(Api(nc, bucket, domain, switch_servers), None, timeout).run(work)

@@ -8,8 +8,8 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, NamedTuple
 
-from ._bucket import NO_BUCKET, RETRY_PAUSE, Bucket, Reply, error_code, temporary
-from ._errors import KeyOccupied, LockBusy, LockError, LockTimeout, LockUnsupported
+from ._api import NO_BUCKET, RETRY_PAUSE, Api, Reply, error_code, temporary
+from ._errors import Error, KeyOccupied, LockBusy, Timeout, Unsupported
 
 NANOSECONDS = 10**9
 FIRST_TIMEOUT = 2.0
@@ -39,7 +39,7 @@ def spawn(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
 class Contender:
     """One acquisition. Its id is never used again, so a delayed request cannot affect another."""
 
-    def __init__(self, bucket: Bucket, key: str, ttl: float) -> None:
+    def __init__(self, bucket: Api, key: str, ttl: float) -> None:
         bucket.subject(key)  # It refuses an invalid key.
         self.bucket, self.key, self.ttl = bucket, key, ttl
         self.name = f"{bucket.name} > {key}"
@@ -73,7 +73,7 @@ class Contender:
                 case "held":  # Too little of the lease is left to start work. The next request renews it.
                     stale_grants += 1
                     if stale_grants == 3:
-                        raise self._failure(LockTimeout, "replies take more than half of the TTL; raise the TTL")
+                        raise self._failure(Timeout, "replies take more than half of the TTL; raise the TTL")
                 case "waiting":
                     self.obstacle = "it is taken"
                     wait = min(self.ttl / 5, 5)
@@ -101,7 +101,7 @@ class Contender:
         if not final and not self._joined:
             return
         end, timeout = monotonic() + max(self.ttl, 60 if final else 0), FIRST_TIMEOUT
-        with suppress(LockError):  # The connection is closed or denied, so the lease expires.
+        with suppress(Error):  # The connection is closed or denied, so the lease expires.
             while monotonic() < end:
                 request = {"id": self._id, "final": True} if final else {"id": self._id}
                 reply = await self._ask(f"CLEAT.LOCK.RELEASE.{self.bucket.name}.{self.key}", request, timeout)
@@ -111,7 +111,7 @@ class Contender:
                 await asyncio.sleep(RETRY_PAUSE)
 
     async def _ask(self, subject: str, request: object, timeout: float) -> Reply:
-        """Return an empty reply if there was none, and raise LockError if there never will be one."""
+        """Return an empty reply if there was none, and raise Error if there never will be one."""
         nc, subject = self.bucket.nc, self.bucket.api + subject
         earlier = nc.last_error
         try:
@@ -128,7 +128,7 @@ class Contender:
             return
         no_responders = "no responders" in self.obstacle
         info: Reply = {}
-        with suppress(LockError):  # A user can lock without this permission.
+        with suppress(Error):  # A user can lock without this permission.
             info = await self._ask(f"STREAM.INFO.KV_{self.bucket.name}", {}, FIRST_TIMEOUT)
         if not info or temporary(info) or info.get("error", {}).get("code") == 403:
             return
@@ -137,15 +137,15 @@ class Contender:
             self._unserved += 1
         if "cleat_history" not in info or self._unserved > 1:
             self._unanswered = 0  # There is nothing to release.
-            raise self._failure(LockUnsupported, "the server must be cleat 0.11 or later")
+            raise self._failure(Unsupported, "the server must be cleat 0.11 or later")
 
     def _check_reply(self, reply: Reply) -> None:
-        """Raise LockError if repeating an acquire will not help."""
+        """Raise Error if repeating an acquire will not help."""
         if reply.get("reason") == "occupied":
             advice = "the key holds data, which a lock never replaces; lock another key, or delete this one"
             raise self._failure(KeyOccupied, advice)
         if "error" in reply and not temporary(reply):
             raise self.bucket.failure(f"lock {self.name}", reply)
 
-    def _failure(self, kind: type[LockError], cause: str) -> LockError:
+    def _failure(self, kind: type[Error], cause: str) -> Error:
         return kind(f"cannot lock {self.name}: {cause}")

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from time import monotonic
 
 from ._contender import spawn
-from ._errors import LockError, LockLost
+from ._errors import Error, Lost
 from ._outcome import Outcome
 
 # A holder gives up after this part of the TTL, which leaves the rest for its work to stop.
@@ -23,7 +23,7 @@ CANCEL_INTERVAL = 0.01
 class Renewals:
     """Keeps a lock or a lease. It belongs to the task that runs the block; other threads may only read `held`.
 
-    `renew` reports whether the server has confirmed, and raises LockError after a loss. `sent` is when the request that
+    `renew` reports whether the server has confirmed, and raises Error after a loss. `sent` is when the request that
     began the hold was sent.
     """
 
@@ -57,13 +57,13 @@ class Renewals:
             # Not at once, because the caller may be the block, which could then end with a cancellation pending.
             self._timer = self._task.get_loop().call_later(0, self._cancel_block)
 
-    def loss(self) -> LockLost:
+    def loss(self) -> Lost:
         cause = self._ended or "no renewal was confirmed in time"
-        return LockLost(f"{self._name} is no longer held: {cause}")
+        return Lost(f"{self._name} is no longer held: {cause}")
 
     @asynccontextmanager
     async def block(self) -> AsyncIterator[None]:
-        """Renew while a block runs. A loss cancels the block, and replaces its outcome with LockLost."""
+        """Renew while a block runs. A loss cancels the block, and replaces its outcome with Lost."""
         renewals = spawn(self._keep_renewing())
         try:
             yield
@@ -72,7 +72,7 @@ class Renewals:
                 raise self.loss() from error
             raise
         except Exception as error:
-            if self.held or isinstance(error, LockLost):
+            if self.held or isinstance(error, Lost):
                 raise
             raise self.loss() from error
         else:
@@ -114,7 +114,7 @@ class Renewals:
         sent = monotonic()  # The TTL counts from here, because the reply may be delayed.
         try:
             confirmed = await self._request()
-        except LockError as error:
+        except Error as error:
             self.lose(str(error))
             return
         if confirmed and self.held:

@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from nats.errors import ConnectionDrainingError, MaxPayloadError, NoRespondersError, OutboundBufferLimitError
 
-from ._errors import Conflict, Denied, LockError, LockLost, LockUnsupported, OutcomeUnknown
+from ._errors import Conflict, Denied, Error, Lost, OutcomeUnknown, Unsupported
 from ._failover import leave_if_cut_off, require_movable
 from ._outcome import Outcome, enclosing_outcomes
 from ._private import drop_abandoned_socket
@@ -26,12 +26,12 @@ UPGRADE_INCOMPLETE = 10185
 LEASE_ENDED = 20001
 CANNOT_KEEP_LOCK = 20082
 
-_KINDS: dict[int, type[LockError]] = {
+_KINDS: dict[int, type[Error]] = {
     WRONG_REVISION: Conflict,
-    TTL_DISABLED: LockUnsupported,
-    UPGRADE_INCOMPLETE: LockUnsupported,
-    LEASE_ENDED: LockLost,
-    CANNOT_KEEP_LOCK: LockUnsupported,
+    TTL_DISABLED: Unsupported,
+    UPGRADE_INCOMPLETE: Unsupported,
+    LEASE_ENDED: Lost,
+    CANNOT_KEEP_LOCK: Unsupported,
 }
 
 EXPECTED_REVISION = "Nats-Expected-Last-Subject-Sequence"
@@ -120,12 +120,12 @@ def actual_revision(reply: Reply) -> int | None:
     return int(found[1]) if found else None
 
 
-class Bucket:
+class Api:
     """A bucket in a JetStream domain, as reached through one connection."""
 
     verb = "update"  # in error messages
-    missing: type[LockError] = LockError  # the exception for a bucket that does not exist
-    denied: type[LockError] = LockError
+    missing: type[Error] = Error  # the exception for a bucket that does not exist
+    denied: type[Error] = Error
 
     def __init__(self, nc: Connection, name: str, domain: str | None, switch_servers: bool) -> None:
         if not re.fullmatch(r"[-\w]+", name, re.ASCII):
@@ -145,14 +145,14 @@ class Bucket:
             raise ValueError(f"invalid key {key!r}: use letters, digits and -/=_, with dots between tokens")
         return self.key_prefix + key
 
-    def failure(self, action: str, reply: Reply) -> LockError:
+    def failure(self, action: str, reply: Reply) -> Error:
         """Return the exception for a reply with an error."""
         code, cause = error_code(reply), reply["error"]["description"]
         if code == NO_BUCKET:
             return self.missing(f"cannot {action}: the bucket does not exist")
         if code == TTL_DISABLED:
             cause += f"; to enable it, run: cleat kv edit {self.name} --marker-ttl 1s"
-        kind = self.denied if reply["error"].get("code") == 403 else _KINDS.get(code, LockError)
+        kind = self.denied if reply["error"].get("code") == 403 else _KINDS.get(code, Error)
         return kind(f"cannot {action}: {cause}")
 
     def refusal(self, subject: str, earlier: Exception | None, error: Exception) -> Reply | None:
@@ -189,14 +189,14 @@ class Bucket:
         if "error" in info:
             raise self.failure(f"{self.verb} {self.name}", info)
         if "cleat_history" not in info:
-            raise LockUnsupported(f"cannot {self.verb} {self.name}: the server must be cleat 0.11 or later")
+            raise Unsupported(f"cannot {self.verb} {self.name}: the server must be cleat 0.11 or later")
         return dict(info["config"])
 
     async def open(self) -> Reading:
         """Make sure that the bucket has transactions."""
         config = await self.config()
         if config.get("mirror"):
-            raise LockUnsupported(f"cannot update {self.name}: it is a mirror; update its origin")
+            raise Unsupported(f"cannot update {self.name}: it is a mirror; update its origin")
         return Reading(config.get("allow_direct", False), config.get("metadata", {}).get("cleat.reads") == "stale")
 
     async def ask(self, subject: str, request: object, timeout: float) -> Reply:

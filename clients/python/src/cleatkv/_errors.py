@@ -1,19 +1,19 @@
 """The exceptions of this package. An invalid argument raises ValueError instead."""
 
 
-class LockError(Exception):
+class Error(Exception):
     """A call has failed."""
 
 
-class Conflict(LockError):
+class Conflict(Error):
     """The key is not in the state that the call requires."""
 
 
-class NotFound(LockError):
+class NotFound(Error):
     """The bucket does not exist."""
 
 
-class Denied(LockError):
+class Denied(Error):
     """The login was refused, or the user lacks a permission."""
 
 
@@ -21,15 +21,15 @@ class LockBusy(Conflict):
     """try_lock found the lock taken."""
 
 
-class LockTimeout(LockError, TimeoutError):
+class Timeout(Error, TimeoutError):
     """The lock was not acquired in time, or another call ran out of time and wrote nothing."""
 
 
-class LockLost(LockError):
+class Lost(Error):
     """The lock or lease is no longer held. Earlier writes of its block may have been stored."""
 
 
-class LockUnsupported(LockError):
+class Unsupported(Error):
     """The server or the bucket lacks a feature that the call needs."""
 
 
@@ -37,5 +37,5 @@ class KeyOccupied(Conflict):
     """The key holds data, which a lock never replaces."""
 
 
-class OutcomeUnknown(LockError):
+class OutcomeUnknown(Error):
     """A write was not confirmed, and may have been stored."""

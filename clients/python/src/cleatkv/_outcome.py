@@ -4,14 +4,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from ._errors import Conflict, Denied, LockError, LockLost, LockTimeout, NotFound, OutcomeUnknown
+from ._errors import Conflict, Denied, Error, Lost, NotFound, OutcomeUnknown, Timeout
 
 
-class LockLostOutcomeUnknown(LockLost, OutcomeUnknown):
+class LostOutcomeUnknown(Lost, OutcomeUnknown):
     """The lock is no longer held, and a write of its block may have been stored."""
 
 
-class LockTimeoutOutcomeUnknown(LockTimeout, OutcomeUnknown):
+class CallTimeoutOutcomeUnknown(Timeout, OutcomeUnknown):
     """A call has run out of time, and another write of the block may have been stored."""
 
 
@@ -33,16 +33,16 @@ class DeniedOutcomeUnknown(Denied, OutcomeUnknown):
 
 # Each replacement is caught by the handlers of the exception that it replaces. Other types belong to the program.
 _ALSO_UNKNOWN: dict[type[BaseException], type[OutcomeUnknown]] = {
-    LockError: OutcomeUnknown,
-    LockLost: LockLostOutcomeUnknown,
-    LockTimeout: LockTimeoutOutcomeUnknown,
+    Error: OutcomeUnknown,
+    Lost: LostOutcomeUnknown,
+    Timeout: CallTimeoutOutcomeUnknown,
     TimeoutError: TimeoutOutcomeUnknown,
     Conflict: ConflictOutcomeUnknown,
     NotFound: NotFoundOutcomeUnknown,
     Denied: DeniedOutcomeUnknown,
 }
 
-_enclosing: ContextVar[tuple["Outcome", ...]] = ContextVar("cleat_lock_blocks", default=())
+_enclosing: ContextVar[tuple["Outcome", ...]] = ContextVar("cleatkv_blocks", default=())
 
 
 def enclosing_outcomes() -> set["Outcome"]:
@@ -73,7 +73,7 @@ class Outcome:
             warning = "a write of the block was not confirmed, and may be stored"
             if kind := _ALSO_UNKNOWN.get(type(error)):
                 raise kind(f"{str(error) or 'timed out'}; {warning}") from error
-            error.add_note(f"cleat_lock: {warning}")
+            error.add_note(f"cleatkv: {warning}")
             raise
         finally:
             self._open = False

@@ -1,8 +1,8 @@
 """One hold of a lock, and its fenced commits."""
 
-from ._bucket import Reply, Step
+from ._api import Reply, Step
 from ._contender import Contender, Grant
-from ._errors import LockLost
+from ._errors import Lost
 from ._renewals import Renewals
 
 
@@ -15,7 +15,7 @@ class Hold(Renewals):
         self._contender, self._lease = contender, grant.lease
 
     def require_held(self, revision: int = 0) -> None:
-        """Raise LockLost if the hold has ended, or if the lock's key was seen at a `revision` after the token."""
+        """Raise Lost if the hold has ended, or if the lock's key was seen at a `revision` after the token."""
         if revision > self.token:  # A lower one may be a stale read. If not, the next renewal finds out.
             self.lose("its key was changed")
         super().require_held()
@@ -35,5 +35,5 @@ class Hold(Renewals):
     async def _renew_lock(self) -> bool:
         status = await self._contender.renew()
         if status and (status.get("token") != self.token or status.get("lease") != self._lease):
-            raise LockLost("its key was changed, or its lease was ended")
+            raise Lost("its key was changed, or its lease was ended")
         return bool(status)

@@ -5,20 +5,20 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from weakref import WeakValueDictionary
 
-from ._bucket import (
+from ._api import (
     INCOMPLETE_BATCH,
     WRONG_REVISION,
-    Bucket,
+    Api,
     Connection,
     Reply,
     Step,
     actual_revision,
     error_code,
 )
+from ._block_threads import BlockThreads, ended_within
 from ._contender import Contender, Grant, spawn
-from ._errors import LockLost, LockTimeout
+from ._errors import Lost, Timeout
 from ._hold import Hold
-from ._threads import BlockThreads, ended_within
 from ._transaction import GUARDED_ATTEMPTS, T, Transaction, Update
 from ._values import encode
 
@@ -68,7 +68,7 @@ class Lock:
         return int(reply["seq"])
 
     async def update(self, work: Callable[[Transaction], Awaitable[T]], *, timeout: float | None = None) -> T:
-        """Like the function `update`, but commit only if the lock still has this token. Otherwise raise LockLost."""
+        """Like the function `update`, but commit only if the lock still has this token. Otherwise raise Lost."""
         return await Update(self._contender.bucket, self._hold, timeout).run(work)
 
     async def _put_guarded(self, write: Step) -> Reply:
@@ -99,14 +99,14 @@ def lock(
 ) -> AbstractAsyncContextManager[Lock]:
     """Wait for a lock, in order of arrival, and hold it during an `async with` block.
 
-    A loss cancels the block before the lock can expire, and raises LockLost. Others take over `ttl` seconds after the
-    last renewal. After `timeout` seconds, the wait raises LockTimeout. `value` names the holder in listings. `domain`
+    A loss cancels the block before the lock can expire, and raises Lost. Others take over `ttl` seconds after the
+    last renewal. After `timeout` seconds, the wait raises Timeout. `value` names the holder in listings. `domain`
     is the JetStream domain of the bucket. `switch_servers` reconnects when the server is cut off from its cluster,
     which fails the connection's other pending requests.
 
-    No exception undoes the block's earlier writes. If one of them is unconfirmed, LockLost is an OutcomeUnknown too.
+    No exception undoes the block's earlier writes. If one of them is unconfirmed, Lost is an OutcomeUnknown too.
     """
-    return locked(Contender(Bucket(nc, bucket, domain, switch_servers), key, ttl), timeout, value, once=False)
+    return locked(Contender(Api(nc, bucket, domain, switch_servers), key, ttl), timeout, value, once=False)
 
 
 def try_lock(
@@ -121,7 +121,7 @@ def try_lock(
     switch_servers: bool = False,
 ) -> AbstractAsyncContextManager[Lock]:
     """Like lock, but raise LockBusy if the lock is taken. By default, wait one TTL for the server's answer."""
-    contender = Contender(Bucket(nc, bucket, domain, switch_servers), key, ttl)
+    contender = Contender(Api(nc, bucket, domain, switch_servers), key, ttl)
     return locked(contender, ttl if timeout is None else timeout, value, once=True)
 
 
@@ -140,7 +140,7 @@ async def locked(contender: Contender, timeout: float | None, value: str, once: 
             async with held._hold.block():
                 yield held
     except BaseException as error:
-        interrupted = isinstance(error, LockLost | TimeoutError) or not isinstance(error, Exception)
+        interrupted = isinstance(error, Lost | TimeoutError) or not isinstance(error, Exception)
         raise
     finally:
         # An interrupted block has not waited for its threads, even if it has caught the cancellation.
@@ -161,5 +161,5 @@ async def _acquire(contender: Contender, timeout: float | None, value: str, once
             return await contender.acquire(value, once)
     except TimeoutError:
         if scope.expired():
-            raise LockTimeout(f"cannot lock {contender.name} within {timeout} s: {contender.obstacle}") from None
+            raise Timeout(f"cannot lock {contender.name} within {timeout} s: {contender.obstacle}") from None
         raise
