@@ -86,12 +86,18 @@ test_js() (
 test_python() (
   pack_python
   cp -R clients/python/tests "$work/python-user"
+  cp -R clients/testdata "$work/python-user"
   cd "$work/python-user"
   "$venv/python3" -m pip install --quiet --root-user-action ignore --no-deps --no-index --target . "$packages"/*.whl
+  runs=() # The tests mostly wait, so both interpreters run them at the same time.
   for stamp in "$root"/bin/venv{,-other}/.cleat-requirements; do
     [ -e "$stamp" ] || continue
-    served py "${stamp%/*}/bin/python3" -m unittest
+    CLEAT=$cleat served py "${stamp%/*}/bin/python3" -m unittest &
+    runs+=($!)
   done
+  failed=0
+  for run in "${runs[@]}"; do wait "$run" || failed=1; done
+  [ $failed = 0 ]
   export PATH=$venv:$PATH PYTHONPATH=$PWD
   run_examples python py
   python3 -m pytest --quiet examples/pytest

@@ -4,7 +4,7 @@ import asyncio
 import json
 import sys
 from collections.abc import Awaitable, Callable
-from time import perf_counter
+from time import perf_counter, process_time
 from typing import Any
 
 import nats
@@ -16,15 +16,18 @@ Call = Callable[[], Awaitable[object]]
 
 async def compare(ours: Call, official: Call, batch: int, seconds: float) -> dict[str, float]:
     """Let the two take turns, so that both see the same machine. The first turn is a warm-up."""
-    times, turns = [0.0, 0.0], -1
+    times, cpu, turns = [0.0, 0.0], [0.0, 0.0], -1
     while turns < 1 or sum(times) < 2 * seconds:
         for i, call in enumerate((ours, official)):
-            began = perf_counter()
+            began, used = perf_counter(), process_time()
             for _ in range(batch):
                 await call()
-            times[i] += perf_counter() - began if turns >= 0 else 0
+            if turns >= 0:
+                times[i] += perf_counter() - began
+                cpu[i] += process_time() - used
         turns += 1
-    return {"speedup": times[1] / times[0]}
+    scale = 1e6 / turns / batch
+    return {"speedup": times[1] / times[0], "cpu": cpu[0] * scale, "rivalCpu": cpu[1] * scale}
 
 
 async def session(client: cleatkv.Client) -> dict[str, float]:
@@ -64,7 +67,8 @@ async def main(url: str, bucket: str, step: str, seconds: float) -> dict[str, fl
             result = await compare(view, watch, 1, seconds)
             assert len(sizes) == 1, sizes
             return result
-        return await session(client)
+        async with cleatkv.Client(nc) as counted:  # nats-py counts its requests.
+            return await session(counted)
 
 
-print(json.dumps(asyncio.run(main(sys.argv[1], sys.argv[2], sys.argv[3], float(sys.argv[4])))))
+print(json.dumps(asyncio.run(main(sys.argv[1], sys.argv[2], sys.argv[3].removeprefix("cpu-"), float(sys.argv[4])))))

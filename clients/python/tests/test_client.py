@@ -8,6 +8,7 @@ import uuid
 from datetime import timedelta
 from typing import Any
 
+from relay import Relay
 from support import LONG, ServerTest
 
 import cleatkv
@@ -39,6 +40,11 @@ class ClientTest(ServerTest):
     async def bucket(self, user: str) -> Bucket:
         return await (await self.client(user)).bucket(self.name)
 
+    async def relayed(self, relay: Relay, user: str = "admin", **options: Any) -> Bucket:
+        client = await cleatkv.connect(relay.url, user=user, password="pw", error_cb=ignore, **options)
+        self.addAsyncCleanup(client.close)
+        return await client.bucket(self.name)
+
     async def headers(self, key: str) -> dict[str, str]:
         subject = f"$JS.API.DIRECT.GET.KV_{self.name}.$KV.{self.name}.{key}"
         return (await self.nc.request(subject, b"", timeout=10)).headers or {}
@@ -67,7 +73,9 @@ class KeyTest(ClientTest):
         self.assertIsNone(await b.get("k"))
 
     async def test_bad_input_is_not_sent(self) -> None:
-        b, sent = self.b, self.admin.nc.stats["out_msgs"]
+        relay = Relay(self)
+        b = await self.relayed(relay)
+        sent = relay.requests()
         for key in "", "a b", "a.", "a.*", "k\n", "ü", "a" * 4100:
             for call in b.get(key), b.put(key, ""), b.touch(key), b.increment(key), b.delete(key):
                 with self.assertRaises(ValueError):
@@ -84,16 +92,22 @@ class KeyTest(ClientTest):
             cleatkv.connect("localhost", pasword="")
         with self.assertRaisesRegex(cleatkv.Error, "max_payload"):
             await b.put("k", bytes(self.admin.nc.max_payload), ttl=5)
-        self.assertEqual(self.admin.nc.stats["out_msgs"], sent)
+        for call in b.put("k", "", revision=None), b.delete("k", revision=None), b.purge("k", revision=None):
+            with self.assertRaisesRegex(TypeError, "call create"):
+                await call
+        with self.assertRaisesRegex(ValueError, r"cleatkv\.key\(\)"):
+            await b.get("user:42")
+        self.assertEqual(relay.requests(), sent)
         await b.put("a" * 3072, "longest")
         self.assertEqual(await b.touch("a" * 3072), b"longest")
 
     async def test_touch(self) -> None:
-        b = self.b
+        relay = Relay(self)
+        b = await self.relayed(relay)
         revision = await b.put("s", "ada", ttl=timedelta(hours=1))
-        sent, began = self.admin.nc.stats["out_msgs"], time.monotonic()
+        sent, began = relay.requests(), time.monotonic()
         self.assertEqual(await asyncio.gather(*(b.touch("s") for _ in range(50))), [b"ada"] * 50)
-        self.assertEqual(self.admin.nc.stats["out_msgs"] - sent, 50)
+        self.assertEqual(relay.requests() - sent, 50)
         self.assertLessEqual((await b.entry("s")).revision, revision + 1 + time.monotonic() - began)
         self.assertEqual(await b.touch("s", ttl=1), b"ada")
         await asyncio.sleep(1.2)
@@ -215,7 +229,8 @@ class ConnectionTest(ClientTest):
         self.assertIn("Nats-Sequence", await self.headers("k"))
 
     async def test_unconfirmed_writes_are_sent_once(self) -> None:
-        b, nc, sent = self.b, self.admin.nc, []
+        nc, sent = self.nc, []
+        b = await (await self.enterAsyncContext(cleatkv.Client(nc))).bucket(self.name)
         await b.put("n", "0", ttl=LONG)
         publish = nc.publish
 

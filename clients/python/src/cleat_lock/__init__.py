@@ -1,8 +1,8 @@
 """Locks with fencing tokens, and transactions, on the program's own nats-py connection. The code is in cleatkv."""
 
-from cleatkv._api import Connection
 from cleatkv._errors import Error, KeyOccupied, LockBusy, Lost, OutcomeUnknown, Timeout, Unsupported
 from cleatkv._lock import Lock, lock, try_lock
+from cleatkv._plain import Connection
 from cleatkv._transaction import Transaction, update
 
 LockError = Error

@@ -1,24 +1,22 @@
 """The lock requests of one contender; see "Lock requests" in cleat's docs/protocol.md."""
 
-import asyncio
 import json
+import os
 import uuid
-from collections.abc import Coroutine
 from contextlib import suppress
+from math import inf
 from time import monotonic
 from typing import Any, NamedTuple
 
-from ._api import NO_BUCKET, RETRY_PAUSE, Api, Reply, error_code, temporary
+from ._api import NO_BUCKET, RETRY_PAUSE, Api, Reply, error_code, json_reply, temporary
 from ._errors import Error, KeyOccupied, LockBusy, Timeout, Unsupported
+from ._transport import Message, Refused, Unanswered, Unavailable
+from ._values import NANOSECONDS
 
-NANOSECONDS = 10**9
 FIRST_TIMEOUT = 2.0
 
 # A move can lead to the same server again, so a refused renewal does not wait for the next one.
 RENEWAL_ATTEMPTS = 3
-
-# The event loop keeps only weak references to tasks.
-_background: set[asyncio.Task[None]] = set()
 
 
 class Grant(NamedTuple):
@@ -29,13 +27,6 @@ class Grant(NamedTuple):
     sent: float
 
 
-def spawn(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    task = asyncio.create_task(work)
-    _background.add(task)
-    task.add_done_callback(_background.discard)
-    return task
-
-
 class Contender:
     """One acquisition. Its id is never used again, so a delayed request cannot affect another."""
 
@@ -43,24 +34,27 @@ class Contender:
         bucket.subject(key)  # It refuses an invalid key.
         self.bucket, self.key, self.ttl = bucket, key, ttl
         self.name = f"{bucket.name} > {key}"
-        self.obstacle = "the server has not answered"  # why the lock has not been acquired yet
+        self._obstacle = "the server has not answered"  # why the lock has not been acquired yet
+        self._pid = os.getpid()
         self._id = uuid.uuid4().hex
         self._unanswered = 0  # acquires that may still reach the server
         self._joined = False
         self._unserved = 0  # acquires without a responder, although the bucket answered
 
-    async def acquire(self, value: str, once: bool) -> Grant:
+    async def acquire(self, value: str, once: bool, limit: float) -> Grant:
         """Repeat the request, which keeps the place in the queue, until the lock is held."""
         request: dict[str, Any] = {"id": self._id, "ttl": int(self.ttl) * NANOSECONDS, "value": value, "try": once}
         wait, timeout, stale_grants = 0.0, FIRST_TIMEOUT, 0
-        while True:
-            sent = monotonic()
+        subject, end = f"CLEAT.LOCK.ACQUIRE.{self.bucket.name}.{self.key}", monotonic() + limit
+        while (sent := monotonic()) < end:
             self._unanswered += 1
-            reply = await self._ask(f"CLEAT.LOCK.ACQUIRE.{self.bucket.name}.{self.key}", request, wait + timeout)
+            obstacle, reply = self._obstacle, await self._ask(subject, request, min(wait + timeout, end - sent))
+            if not reply and end < sent + wait + FIRST_TIMEOUT and self._joined:  # The reply was not due yet.
+                self._obstacle = obstacle
             if not reply:
                 timeout = min(2 * timeout, max(self.ttl / 2, FIRST_TIMEOUT), 30)
-                await self._check_server()
-                await asyncio.sleep(RETRY_PAUSE)
+                await self._check_server(end)
+                await self._pause(end)
                 continue
             self._unanswered -= 1
             self._joined |= "lease" in reply
@@ -75,21 +69,22 @@ class Contender:
                     if stale_grants == 3:
                         raise self._failure(Timeout, "replies take more than half of the TTL; raise the TTL")
                 case "waiting":
-                    self.obstacle = "it is taken"
+                    self._obstacle = "it is taken"
                     wait = min(self.ttl / 5, 5)
                     request["wait"] = int(wait * NANOSECONDS)
                     # If the bucket is restored and forgets its holder, these make the server wait for that holder.
                     request.setdefault("epoch", reply["epoch"])
                     request["holder_ttl"] = max(request.get("holder_ttl", 0), reply.get("holder_ttl", 0))
                 case _:
-                    self.obstacle = reply.get("error", {}).get("description", "the place in the queue was lost")
-                    await asyncio.sleep(RETRY_PAUSE)
+                    self._obstacle = reply.get("error", {}).get("description", "the place in the queue was lost")
+                    await self._pause(end)
+        raise Timeout(f"cannot lock {self.name} within {limit} s: {self._obstacle}")
 
-    async def renew(self) -> Reply:
+    async def renew(self, timeout: float) -> Reply:
         """Return the contender's status, which is empty if it is not known."""
         request = {"locks": [{"key": self.key, "id": self._id}]}
-        for _ in range(RENEWAL_ATTEMPTS if self.bucket.switch_servers else 1):
-            reply = await self._ask(f"CLEAT.LOCK.RENEW.{self.bucket.name}", request, self.ttl)
+        for _ in range(RENEWAL_ATTEMPTS if self.bucket.transport.moves else 1):
+            reply = await self._ask(f"CLEAT.LOCK.RENEW.{self.bucket.name}", request, timeout)
             if not temporary(reply):
                 break
         return {"state": "lost"} if error_code(reply) == NO_BUCKET else reply.get("locks", [{}])[0]
@@ -100,6 +95,8 @@ class Contender:
         final = self._unanswered > 0
         if not final and not self._joined:
             return
+        if self._pid != os.getpid():  # The child of a fork is leaving the block of its parent, which has the lock.
+            return
         end, timeout = monotonic() + max(self.ttl, 60 if final else 0), FIRST_TIMEOUT
         with suppress(Error):  # The connection is closed or denied, so the lease expires.
             while monotonic() < end:
@@ -108,28 +105,30 @@ class Contender:
                 if reply and not temporary(reply):
                     return
                 timeout = min(2 * timeout, 10)
-                await asyncio.sleep(RETRY_PAUSE)
+                await self._pause(inf)
 
     async def _ask(self, subject: str, request: object, timeout: float) -> Reply:
         """Return an empty reply if there was none, and raise Error if there never will be one."""
-        nc, subject = self.bucket.nc, self.bucket.api + subject
-        earlier = nc.last_error
+        message = Message(self.bucket.api + subject, json.dumps(request).encode())
         try:
-            return dict(json.loads((await self.bucket.request(subject, json.dumps(request).encode(), timeout)).data))
-        except Exception as error:
-            if refusal := self.bucket.refusal(subject, earlier, error):
-                raise self.bucket.failure(f"lock {self.name}", refusal) from error
-            self.obstacle = f"the server has not answered ({str(error) or type(error).__name__})"
+            return json_reply(await self.bucket.transport.exchange([message], timeout))
+        except Refused as error:
+            raise self.bucket.refused(f"lock {self.name}", error) from error
+        except (Unavailable, Unanswered, json.JSONDecodeError) as error:
+            self._obstacle = f"the server has not answered ({error})"
             return {}
 
-    async def _check_server(self) -> None:
+    async def _pause(self, end: float) -> None:
+        await self.bucket.io.sleep(min(RETRY_PAUSE, end - monotonic()))
+
+    async def _check_server(self, end: float) -> None:
         """Distinguish an outage from nats-server, which ignores lock requests, and from an older cleat."""
-        if self._joined:
+        if self._joined or monotonic() >= end:
             return
-        no_responders = "no responders" in self.obstacle
+        no_responders = "no responders" in self._obstacle
         info: Reply = {}
         with suppress(Error):  # A user can lock without this permission.
-            info = await self._ask(f"STREAM.INFO.KV_{self.bucket.name}", {}, FIRST_TIMEOUT)
+            info = await self._ask(f"STREAM.INFO.KV_{self.bucket.name}", {}, min(FIRST_TIMEOUT, end - monotonic()))
         if not info or temporary(info) or info.get("error", {}).get("code") == 403:
             return
         self._check_reply(info)

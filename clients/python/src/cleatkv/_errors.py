@@ -17,12 +17,16 @@ class Denied(Error):
     """The login was refused, or the user lacks a permission."""
 
 
+class WrongContext(Error, RuntimeError):
+    """An asyncio connection was used in the child of a fork, or on another event loop. Nothing was sent."""
+
+
 class LockBusy(Conflict):
     """try_lock found the lock taken."""
 
 
 class Timeout(Error, TimeoutError):
-    """The lock was not acquired in time, or another call ran out of time and wrote nothing."""
+    """A call has run out of time, and has written nothing."""
 
 
 class Lost(Error):
@@ -39,3 +43,9 @@ class KeyOccupied(Conflict):
 
 class OutcomeUnknown(Error):
     """A write was not confirmed, and may have been stored."""
+
+
+# Tracebacks and pickles use the public names.
+for _kind in list(globals().values()):
+    if isinstance(_kind, type) and issubclass(_kind, Error):
+        _kind.__module__ = "cleatkv"

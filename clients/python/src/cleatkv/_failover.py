@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+from ._transport import Delivery, cut_off
+
 # A connection moves at most this often, because a cluster without a quorum gives it a reason to move all the time.
 MOVE_INTERVAL = 0.25
 
@@ -16,9 +18,9 @@ def require_movable(nc: Any) -> None:
         raise ValueError("switch_servers needs a connection that reconnects; remove its option allow_reconnect=False")
 
 
-async def leave_if_cut_off(nc: Any, reply: Any) -> None:
+async def leave_if_cut_off(nc: Any, reply: Delivery) -> None:
     """Reconnect if the reply says that other servers may serve what this one cannot."""
-    if "Cleat-Isolated" not in (reply.headers or {}):
+    if not cut_off(reply):
         return
     if id(nc) not in _moves:
         _moves[id(nc)] = asyncio.create_task(_move(nc))

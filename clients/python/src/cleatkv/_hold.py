@@ -10,7 +10,7 @@ class Hold(Renewals):
     """The renewals of a lock, and the writes that depend on its token."""
 
     def __init__(self, contender: Contender, grant: Grant) -> None:
-        super().__init__(contender.name, contender.ttl, grant.sent, self._renew_lock)
+        super().__init__(contender.bucket.io, contender.name, contender.ttl, grant.sent, self._renew_lock)
         self.key, self.token = contender.key, grant.token
         self._contender, self._lease = contender, grant.lease
 
@@ -32,8 +32,16 @@ class Hold(Renewals):
                 self.lose("a write with an unknown outcome could undo later writes")
             raise
 
-    async def _renew_lock(self) -> bool:
-        status = await self._contender.renew()
+    async def confirm(self, timeout: float) -> bool:
+        """Report whether the server has confirmed the token, and raise Lost if it has another."""
+        try:
+            return await self._renew_lock(timeout)
+        except Lost as error:
+            self.lose(str(error))
+            raise self.loss() from None
+
+    async def _renew_lock(self, timeout: float = 0) -> bool:
+        status = await self._contender.renew(timeout or self._contender.ttl)
         if status and (status.get("token") != self.token or status.get("lease") != self._lease):
             raise Lost("its key was changed, or its lease was ended")
         return bool(status)

@@ -1,29 +1,39 @@
 """A held lock, and the context managers that acquire and release it."""
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from weakref import WeakValueDictionary
+from math import inf
+from time import monotonic
+from typing import Any
 
 from ._api import (
     INCOMPLETE_BATCH,
+    RETRY_PAUSE,
     WRONG_REVISION,
     Api,
-    Connection,
     Reply,
     Step,
     actual_revision,
     error_code,
+    settled,
+    write_timeout,
 )
 from ._block_threads import BlockThreads, ended_within
-from ._contender import Contender, Grant, spawn
+from ._contender import Contender, Grant
 from ._errors import Lost, Timeout
 from ._hold import Hold
-from ._transaction import GUARDED_ATTEMPTS, T, Transaction, Update
-from ._values import encode
+from ._plain import Connection, Plain
+from ._runtime import Flag
+from ._transaction import GUARDED_ATTEMPTS, INCOMPLETE_BATCHES_MAX, T, Transaction, Update
+from ._transport import Unavailable
+from ._values import UNSET, Duration, Leased, encode, expected, lifetime, timeout_seconds, ttl_seconds
 
 VALUE_BYTES_MAX = 4096
 REVISIONS_MAX = 1024
+
+# How long a block waits for its release, which continues in the background. After Ctrl-C, the process may be about to
+# end, and a blocking waiter first needs a new socket.
+RELEASE_WAIT, WITHDRAWAL_WAIT = 5.0, 0.25
 
 
 class Lock:
@@ -32,56 +42,106 @@ class Lock:
     def __init__(self, contender: Contender, grant: Grant) -> None:
         self.token = grant.token
         self._contender = contender
-        self._threads = BlockThreads()
+        self._threads = BlockThreads() if contender.bucket.io.task() else None  # A blocking block awaits its own.
         self._hold = Hold(contender, grant)
         self._revisions: dict[str, int] = {}  # of recent puts, which saves the next put of a key one request
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # keep the puts of a key in order
+        self._last_puts: dict[str, Flag] = {}  # by key, while in flight; they keep the puts of a key in order
 
     @property
     def held(self) -> bool:
         """Whether work may continue. Threads and code that does not await must check it, as nothing cancels them."""
-        self._threads.include_caller()  # First, so that a release knows of every thread that has seen True.
+        if self._threads:
+            self._threads.include_caller()  # First, so that a release knows of every thread that has seen True.
         return self._hold.held
 
-    async def put(self, key: str, value: bytes | str) -> int:
-        """Write another key of the bucket only if the lock still has this token, and return the new revision.
+    def check(self) -> None:
+        """Raise Lost unless the lock lasts for at least another quarter of its TTL."""
+        if not self.held:
+            raise self._hold.loss()
+
+    async def put(
+        self,
+        key: str,
+        value: bytes | str | None = None,
+        *,
+        json: Any = UNSET,
+        ttl: Duration | None = None,
+        lease: Leased | str | None = None,
+        revision: int = UNSET,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Like a bucket's put of another key, but only if the lock still has this token. Otherwise raise Lost.
 
         After OutcomeUnknown or a cancellation, the value may still be stored, but not after a later write of the key.
         """
-        self._contender.bucket.subject(key)  # It refuses an invalid key.
+        bucket = self._contender.bucket
+        bucket.subject(key)  # It refuses an invalid key.
         if key == self._contender.key:
             raise ValueError(f"cannot write {key}: it is the lock's own key; keep data in another")
-        write = Step("put", key, value=encode(value))
-        async with self._turns.setdefault(key, asyncio.Lock()):
-            reply = await self._put_guarded(write)
-        if error_code(reply) == WRONG_REVISION:
-            self._hold.lose("its key was changed")
-            raise self._hold.loss()
-        if error_code(reply) == INCOMPLETE_BATCH:
-            cause = f"the token check was lost, or the user may not read {self._contender.name}"
-            raise self._contender.bucket.denied(f"cannot write {key}: {cause}")
+        write = Step("put", key, expected(revision), encode(value, json), lifetime(ttl, lease))
+        bucket.require_lasting(key, write.headers)
+        bucket.transport.check()
+        limit, done, mutex = bucket.limit(timeout), bucket.io.flag(), bucket.io.local().mutex
+        end = monotonic() + limit
+        with mutex:
+            previous, self._last_puts[key] = self._last_puts.get(key), done
+        try:
+            if previous:
+                await previous.wait(limit)
+            reply = await self._put(write, end, limit)
+        finally:
+            done.set()
+            with mutex:
+                if self._last_puts.get(key) is done:
+                    del self._last_puts[key]
         if "error" in reply:
-            raise self._contender.bucket.failure(f"write {key}", reply)
+            raise bucket.failure(f"write {key}", reply)
         if len(self._revisions) >= REVISIONS_MAX:
             self._revisions.clear()
         self._revisions[key] = reply["seq"]
         return int(reply["seq"])
 
-    async def update(self, work: Callable[[Transaction], Awaitable[T]], *, timeout: float | None = None) -> T:
-        """Like the function `update`, but commit only if the lock still has this token. Otherwise raise Lost."""
+    async def update(self, work: Callable[[Transaction], Awaitable[T]], *, timeout: Duration | None = None) -> T:
+        """Like a bucket's update, but commit only if the lock still has this token. Otherwise raise Lost."""
         return await Update(self._contender.bucket, self._hold, timeout).run(work)
 
-    async def _put_guarded(self, write: Step) -> Reply:
+    async def _put(self, write: Step, end: float, limit: float) -> Reply:
+        """Repeat a put that was certainly not stored, until it is, or is refused for good."""
+        bucket, obstacle, incomplete = self._contender.bucket, "an earlier put of the key is still in flight", 0
+        while monotonic() < end:
+            try:
+                reply = settled(await self._put_guarded(write, end, limit))
+                if error_code(reply) != INCOMPLETE_BATCH:
+                    return reply
+                obstacle = f"the token check was lost, or the user may not read {self._contender.name}"
+                incomplete += 1
+                if incomplete == INCOMPLETE_BATCHES_MAX:
+                    raise bucket.denied(f"cannot write {write.key}: {obstacle}")
+            except Unavailable as error:
+                obstacle = str(error)
+            await bucket.io.sleep(min(RETRY_PAUSE, end - monotonic()))
+        raise Timeout(f"cannot write {write.key} within {limit} s: {obstacle}")
+
+    async def _put_guarded(self, write: Step, end: float, limit: float) -> Reply:
         """Send a put that expects the key's revision. A refusal names the revision, so this needs no read access.
 
-        The refusal could also be about the token. The last attempt expects nothing else, and so settles that.
+        The refusal could also be about the token. The last attempt expects nothing else, and so settles that. If the
+        caller has given the revision, a renewal does.
         """
-        revision: int | None = self._revisions.get(write.key, 0)
+        revision: int | None = self._revisions.get(write.key, 0) if write.revision is None else write.revision
         attempts = 0
         while True:
-            reply = await self._hold.commit([write._replace(revision=revision)], min(self._contender.ttl, 30))
-            if error_code(reply) != WRONG_REVISION or revision is None:
+            timeout = min(self._contender.ttl, 30, write_timeout(end, limit))
+            reply = await self._hold.commit([write._replace(revision=revision)], timeout)
+            if error_code(reply) != WRONG_REVISION:
                 return reply
+            if write.revision is not None:
+                if not await self._hold.confirm(timeout):
+                    raise Unavailable("the server has not confirmed the lock")
+                return reply
+            if revision is None:
+                self._hold.lose("its key was changed")
+                raise self._hold.loss()
             attempts += 1
             revision = actual_revision(reply) if attempts < GUARDED_ATTEMPTS else None
 
@@ -91,9 +151,9 @@ def lock(
     bucket: str,
     key: str,
     *,
-    ttl: float = 10,
-    timeout: float | None = None,
-    value: str = "",
+    ttl: Duration = 10,
+    timeout: Duration | None = None,
+    value: bytes | str = "",
     domain: str | None = None,
     switch_servers: bool = False,
 ) -> AbstractAsyncContextManager[Lock]:
@@ -106,7 +166,7 @@ def lock(
 
     No exception undoes the block's earlier writes. If one of them is unconfirmed, Lost is an OutcomeUnknown too.
     """
-    return locked(Contender(Api(nc, bucket, domain, switch_servers), key, ttl), timeout, value, once=False)
+    return locked(Api(Plain(nc, switch_servers), bucket, domain), key, ttl, timeout, value, once=False)
 
 
 def try_lock(
@@ -114,52 +174,51 @@ def try_lock(
     bucket: str,
     key: str,
     *,
-    ttl: float = 10,
-    timeout: float | None = None,
-    value: str = "",
+    ttl: Duration = 10,
+    timeout: Duration | None = None,
+    value: bytes | str = "",
     domain: str | None = None,
     switch_servers: bool = False,
 ) -> AbstractAsyncContextManager[Lock]:
     """Like lock, but raise LockBusy if the lock is taken. By default, wait one TTL for the server's answer."""
-    contender = Contender(Api(nc, bucket, domain, switch_servers), key, ttl)
-    return locked(contender, ttl if timeout is None else timeout, value, once=True)
+    api = Api(Plain(nc, switch_servers), bucket, domain)
+    return locked(api, key, ttl, ttl if timeout is None else timeout, value, once=True)
+
+
+def locked(
+    bucket: Api, key: str, ttl: Duration, timeout: Duration | None, value: bytes | str, once: bool
+) -> AbstractAsyncContextManager[Lock]:
+    data = encode(value)
+    if len(data) > VALUE_BYTES_MAX:
+        raise ValueError(f"the value of a lock has at most {VALUE_BYTES_MAX} bytes")
+    limit = inf if timeout is None else timeout_seconds(timeout)
+    return _block(Contender(bucket, key, ttl_seconds(ttl)), limit, data.decode(), once)
 
 
 @asynccontextmanager
-async def locked(contender: Contender, timeout: float | None, value: str, once: bool) -> AsyncIterator[Lock]:
-    if contender.ttl < 1 or contender.ttl % 1 != 0:
-        raise ValueError(f"invalid ttl {contender.ttl}: use whole seconds, at least 1")
-    if timeout is not None and not timeout > 0:
-        raise ValueError(f"invalid timeout {timeout}: use seconds above 0, or call try_lock")
-    if len(value.encode()) > VALUE_BYTES_MAX:
-        raise ValueError(f"the value of a lock has at most {VALUE_BYTES_MAX} bytes")
-    held, interrupted = None, False
+async def _block(contender: Contender, limit: float, value: str, once: bool) -> AsyncIterator[Lock]:
+    contender.bucket.transport.check()
+    io, held, interrupted, wait = contender.bucket.io, None, False, WITHDRAWAL_WAIT
     try:
-        held = Lock(contender, await _acquire(contender, timeout, value, once))
+        held, wait = Lock(contender, await contender.acquire(value, once, limit)), RELEASE_WAIT
         with held._hold.outcome.block():
             async with held._hold.block():
                 yield held
     except BaseException as error:
         interrupted = isinstance(error, Lost | TimeoutError) or not isinstance(error, Exception)
+        if isinstance(error, KeyboardInterrupt | SystemExit):
+            wait = RELEASE_WAIT
         raise
     finally:
         # An interrupted block has not waited for its threads, even if it has caught the cancellation.
-        threads = held._threads.running() if held and (interrupted or held._hold.canceled_from_outside) else set()
-        # The release has its own task, so it continues after this wait, and after a cancellation.
-        await asyncio.wait([spawn(_release(contender, threads))], timeout=5 if held else 0.5)
+        threads = set()
+        if held and held._threads and (interrupted or held._hold.canceled_from_outside):
+            threads = held._threads.running()
+        # The release has its own job, so it continues after this wait, and after a cancellation.
+        await io.join(io.spawn(_release(contender, threads)), wait)
 
 
 async def _release(contender: Contender, threads: set[object]) -> None:
     """Release once the threads have ended. If they take longer than the TTL, the lock has expired."""
     if await ended_within(threads, contender.ttl):
         await contender.release()
-
-
-async def _acquire(contender: Contender, timeout: float | None, value: str, once: bool) -> Grant:
-    try:
-        async with asyncio.timeout(timeout) as scope:
-            return await contender.acquire(value, once)
-    except TimeoutError:
-        if scope.expired():
-            raise Timeout(f"cannot lock {contender.name} within {timeout} s: {contender.obstacle}") from None
-        raise

@@ -15,13 +15,13 @@ class Opening(Generic[R]):
     """Use it in `async with`, or await it and call `close` on the result."""
 
     def __init__(self, open: Callable[[], Awaitable[R]]) -> None:
-        self._open = open
+        self.open = open
 
     def __await__(self) -> Generator[Any, None, R]:
-        return self._open().__await__()
+        return self.open().__await__()
 
     async def __aenter__(self) -> R:
-        self._resource = await self._open()
+        self._resource = await self.open()
         return self._resource
 
     async def __aexit__(self, *_: object) -> None:

@@ -45,16 +45,26 @@ _ALSO_UNKNOWN: dict[type[BaseException], type[OutcomeUnknown]] = {
 _enclosing: ContextVar[tuple["Outcome", ...]] = ContextVar("cleatkv_blocks", default=())
 
 
-def enclosing_outcomes() -> set["Outcome"]:
-    """Return those of all blocks around the caller. Each can cancel a commit, whichever lock has fenced it, if any."""
-    return set(_enclosing.get())
+# Returns those of all blocks around the caller. Each can cancel a commit, whichever lock has fenced it, if any.
+enclosing_outcomes = _enclosing.get
+
+
+@contextmanager
+def after_writes(stored: object) -> Iterator[None]:
+    """If a call has `stored` something already, keep a later step's exception from claiming that it has not."""
+    try:
+        yield
+    except Error as error:
+        if not stored or isinstance(error, OutcomeUnknown):
+            raise
+        raise _ALSO_UNKNOWN.get(type(error), OutcomeUnknown)(f"{error}; an earlier part was stored") from error
 
 
 class Outcome:
     """Remembers the unconfirmed writes of one block, so that neither a loss nor a later failure hides them."""
 
     def __init__(self) -> None:
-        self.unconfirmed = 0  # commits that are in flight, or have ended without a reply
+        self.unconfirmed: set[object] = set()  # commits that are in flight, or have ended without a reply
         self._open = True
 
     @contextmanager

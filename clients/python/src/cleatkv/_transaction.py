@@ -1,36 +1,39 @@
 """Optimistic transactions: read, compute, and commit only if nothing that was read has changed."""
 
-import asyncio
 import itertools
 import random
 import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
+from math import inf
 from time import monotonic
 from typing import Any, Protocol, TypeVar
 
 from ._api import (
     INCOMPLETE_BATCH,
     LEASE_ENDED,
+    REQUEST_TIMEOUT,
     RETRY_PAUSE,
     WRONG_REVISION,
     Api,
-    Connection,
     Entry,
     Reading,
     Reply,
     Step,
-    Unavailable,
     actual_revision,
     error_code,
     settled,
+    write_timeout,
 )
 from ._errors import Error, Timeout
+from ._plain import Connection, Plain
+from ._transport import Unavailable
+from ._turns import Turn
 from ._values import LEASE_HEADER, TTL_HEADER, UNSET, Duration, Leased, encode, int64, lifetime
 
 T = TypeVar("T")
 
-COMMIT_TIMEOUT = 10.0
+COMMIT_TIMEOUT = 10.0  # for a call without a timeout
 
 # A fenced write expects its key's revision, so that a delayed copy cannot undo a later write. After this many attempts
 # it goes without, because other writers of the key could starve it.
@@ -60,7 +63,8 @@ class Changed(Exception):
 class Transaction:
     """One run of the function that `update` calls. If a method fails, the run fails, even if the function goes on."""
 
-    def __init__(self, bucket: Api, reading: Reading, fence: Fence | None) -> None:
+    def __init__(self, bucket: Api, reading: Reading, fence: Fence | None, timeout: float) -> None:
+        self._timeout = min(timeout, REQUEST_TIMEOUT)  # of each read
         self._bucket, self._reading, self._fence = bucket, reading, fence
         self._prefetched: dict[str, Entry] = {}
         self._reads: dict[str, Entry] = {}
@@ -73,7 +77,7 @@ class Transaction:
         """Return a key's value, including this transaction's own writes, or None. The key must not change meanwhile."""
         with self._using(key, writing=False):
             if key not in self._writes and key not in self._reads:
-                entry = self._prefetched.get(key) or await self._bucket.get(key, self._reading.direct)
+                entry = self._prefetched.get(key) or await self._bucket.get(key, self._reading.direct, self._timeout)
                 self._reads.setdefault(key, entry)  # Concurrent gets of a key must agree.
                 return self._reads[key].value
             return self._current(key).value
@@ -89,7 +93,7 @@ class Transaction:
     ) -> None:
         """Set a key's value when the transaction commits. The key loses a TTL or a lease that is not given again."""
         with self._using(key, writing=True):
-            self._writes[key] = Step("put", key, value=encode(value, json), headers=lifetime(ttl, lease))
+            self._put(key, encode(value, json), lifetime(ttl, lease))
 
     def add(self, key: str, amount: int = 1, *, ttl: Duration | None = None) -> Coroutine[Any, Any, int]:
         """Add to a counter, and return its new value. The key keeps its lease, and its own TTL unless one is given."""
@@ -108,13 +112,17 @@ class Transaction:
             if min(before, total) < -(2**63) or max(before, total) >= 2**63:
                 raise Error(f"cannot add to {key}: the counter would overflow")
             kept = {name: headers[name] for name in (TTL_HEADER, LEASE_HEADER) if name in headers}
-            self._writes[key] = Step("put", key, value=b"%d" % total, headers=kept | lifetime(ttl, None))
+            self._put(key, b"%d" % total, kept | lifetime(ttl, None))
             return total
 
     def delete(self, key: str) -> None:
         """Delete a key when the transaction commits."""
         with self._using(key, writing=True):
             self._writes[key] = Step("delete", key)
+
+    def _put(self, key: str, value: bytes, headers: dict[str, str]) -> None:
+        self._bucket.require_lasting(key, headers)
+        self._writes[key] = Step("put", key, value=value, headers=headers)
 
     def _current(self, key: str) -> Entry:
         """Return the state of a key that has been read or written."""
@@ -137,9 +145,11 @@ class Transaction:
             raise
 
     async def _fetch(self, keys: Iterable[str]) -> dict[str, Entry]:
-        keys = list(keys)
-        entries = await asyncio.gather(*(self._bucket.get(key, self._reading.direct) for key in keys))
-        return dict(zip(keys, entries, strict=True))
+        return await self._bucket.get_all(keys, self._reading.direct, self._timeout)
+
+    def _changed_keys(self) -> set[str]:
+        """Return the keys for which it competes: those that it has both read and written."""
+        return self._reads.keys() & self._writes.keys()
 
     async def _validate(self, always: bool = False) -> None:
         """Read the keys again. If none has changed, all had their values together at the time of the last read."""
@@ -157,52 +167,68 @@ class Transaction:
         revisions: dict[str, int | None] = {key: entry.revision for key, entry in self._reads.items()}
         if guarded:
             unread = [key for key in self._writes if key not in revisions]
-            revisions.update(zip(unread, await asyncio.gather(*map(self._bucket.revision, unread)), strict=True))
+            found = await self._bucket.io.gather(self._bucket.revision(key, self._timeout) for key in unread)
+            revisions.update(zip(unread, found, strict=True))
         checks = [Step("check", key, revision) for key, revision in revisions.items() if key not in self._writes]
         return checks + [write._replace(revision=revisions.get(key)) for key, write in self._writes.items()]
+
+
+class Queued(Exception):
+    """Other transactions of this process are waiting for a key that the commit would change."""
 
 
 class Update:
     """The attempts of one transaction."""
 
-    def __init__(self, bucket: Api, fence: Fence | None, timeout: float | None) -> None:
-        if timeout is not None and not timeout > 0:
-            raise ValueError(f"invalid timeout {timeout}: use seconds above 0")
-        self._bucket, self._fence, self._timeout = bucket, fence, timeout
+    def __init__(self, bucket: Api, fence: Fence | None, timeout: Duration | None) -> None:
+        bucket.transport.check()
+        self._bucket, self._fence, self._limit = bucket, fence, bucket.limit(timeout)
+        self._turn = Turn(bucket.io, (bucket.api, bucket.name))
+        self._timeout = self._limit  # of each request in this attempt, so that a slow function can still commit
         self._conflicts = 0
         self._incomplete = 0
 
     async def run(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        began, reading = monotonic(), None
+        try:
+            return await self._run(work)
+        finally:
+            self._turn.end()
+
+    async def _run(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        end, reading = monotonic() + self._limit, None
         contended: list[str] = []
         for attempt in itertools.count():
             if self._fence:
                 self._fence.require_held()
+            began, self._timeout = monotonic(), write_timeout(end, self._limit)
             try:
-                reading = reading or await self._bucket.open()
-                tx = Transaction(self._bucket, reading, self._fence)
+                reading = reading or await self._bucket.open(min(self._timeout, REQUEST_TIMEOUT))
+                tx = Transaction(self._bucket, reading, self._fence, self._timeout)
                 # A transaction starves if its reads take longer than the gaps between a competitor's commits, so a
                 # retry makes them in one round trip. Only every other one does, because a slow function may read its
                 # contended key last.
                 if attempt % 2 == 1:
                     tx._prefetched = await tx._fetch(contended)
                 return await self._attempt(tx, work)
-            except Changed:
+            except (Changed, Queued) as error:
                 obstacle, contended = "its keys kept changing", list(tx._reads)
                 pause = random.uniform(0, BACKOFF_MIN * 2 ** (self._conflicts % BACKOFF_STEPS))
-                self._conflicts += 1
+                self._conflicts += isinstance(error, Changed)
+                if await self._turn.take(tx._changed_keys(), monotonic() - began, end):
+                    pause = 0
             except Unavailable as error:
                 obstacle, pause, reading = str(error), RETRY_PAUSE, None  # The bucket may have been edited or deleted.
-            # The timeout interrupts nothing, so it never makes an outcome unknown.
-            if self._timeout is not None and monotonic() + pause - began >= self._timeout:
+            if monotonic() + pause >= end:
                 break
-            await asyncio.sleep(pause)
-        raise Timeout(f"cannot update {self._bucket.name} within {self._timeout} s: {obstacle}")
+            if pause:
+                await self._bucket.io.sleep(pause)
+        raise Timeout(f"cannot update {self._bucket.name} within {self._limit} s: {obstacle}")
 
     async def _attempt(self, tx: Transaction, work: Callable[[Transaction], Awaitable[T]]) -> T:
         try:
             try:
-                result = await work(tx)
+                with self._turn.running():
+                    result = await work(tx)
             finally:
                 tx._ended = True
         except Exception as error:
@@ -223,13 +249,16 @@ class Update:
         return result
 
     async def _commit(self, tx: Transaction) -> None:
+        if self._turn.would_overtake(tx._changed_keys()):
+            raise Queued
         steps = await tx._steps(guarded=self._fence is not None and self._conflicts < GUARDED_ATTEMPTS)
-        reply = await (self._fence or self._bucket).commit(steps, COMMIT_TIMEOUT)
+        timeout = COMMIT_TIMEOUT if self._timeout == inf else self._timeout
+        reply = await (self._fence or self._bucket).commit(steps, timeout)
         if "error" not in reply:
             return
         if error_code(reply) == WRONG_REVISION:
             if self._fence:
-                self._fence.require_held((await self._bucket.get(self._fence.key, tx._reading.direct)).revision)
+                self._fence.require_held((await tx._fetch([self._fence.key]))[self._fence.key].revision)
             for step in steps:  # The server protects a lock by refusing even its current revision.
                 if LEASE_HEADER in step.headers and step.revision and step.revision == actual_revision(reply):
                     raise Error(f"cannot write {step.key}: the key is a lock")
@@ -250,14 +279,14 @@ async def update(
     bucket: str,
     work: Callable[[Transaction], Awaitable[T]],
     *,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
     domain: str | None = None,
     switch_servers: bool = False,
 ) -> T:
     """Run `work`, commit its writes atomically if no key that it has read has changed, and return its result.
 
-    After a conflict or an outage, `work` runs again, so it must have no other effects. No attempt starts after
-    `timeout` seconds. An unconfirmed commit is never repeated, and raises OutcomeUnknown. After that or a cancellation,
-    the writes may be stored; after any other exception, they are not.
+    After a conflict or an outage, `work` runs again, so it must have no other effects. `timeout` limits the retries
+    and each request, but does not interrupt `work`. An unconfirmed commit is never repeated, and raises OutcomeUnknown.
+    After that or a cancellation, the writes may be stored; after any other exception, they are not.
     """
-    return await Update(Api(nc, bucket, domain, switch_servers), None, timeout).run(work)
+    return await Update(Api(Plain(nc, switch_servers), bucket, domain), None, timeout).run(work)
