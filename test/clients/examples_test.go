@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -22,11 +23,18 @@ import (
 	"github.com/cleatkv/cleat/test/wait"
 )
 
-// TestExpressExample has users visit the example's workers during a rolling restart, a kill and a hang. A request may fail in the
+func TestExpressExample(t *testing.T) { testExample(t, "js", startExpress) }
+
+func TestDjangoExample(t *testing.T) { testExample(t, "python", startDjango) }
+
+// testExample has users visit an example's workers during a rolling restart, a kill and a hang. A request may fail in the
 // last two, but none may see another user or none, and the limiter may admit only three reports a minute.
-func TestExpressExample(t *testing.T) {
+func testExample(t *testing.T, language string, start func(*testing.T, *process.Cluster) string) {
+	if !regexp.MustCompile(*only).MatchString(language) {
+		t.Skip("-programs excludes it")
+	}
 	c := process.Start(t, process.Options{Profile: process.Bare, DefaultReplicas: true})
-	s := &site{t: t, address: startExpress(t, c), began: time.Now()}
+	s := &site{t: t, address: start(t, c), began: time.Now()}
 	stop := s.browse(6)
 	defer stop()
 
@@ -73,6 +81,23 @@ func startExpress(t *testing.T, c *process.Cluster) string {
 	cmd := exec.Command("node", filepath.Join(app, "main.mjs"))
 	cmd.Env = append(os.Environ(), "NATS_URL="+c.URLs(0), fmt.Sprint("PORT=", number), "WORKERS=3", "SESSION_SECRET=test")
 	process.Background(t, cmd)
+	return fmt.Sprint("127.0.0.1:", number)
+}
+
+// startDjango runs a copy of the example with a copy of the package, and returns its address.
+func startDjango(t *testing.T, c *process.Cluster) string {
+	root, err := process.Root()
+	must(t, err)
+	dir, python := t.TempDir(), process.Python(t)
+	must(t, os.CopyFS(dir, os.DirFS(filepath.Join(root, "examples/django"))))
+	must(t, os.CopyFS(filepath.Join(dir, "cleatkv"), os.DirFS(filepath.Join(root, "clients/python/src/cleatkv"))))
+	number, err := port.Take()
+	must(t, err)
+	cmd := exec.Command(python, filepath.Join(dir, "main.py"))
+	cmd.Env = append(os.Environ(), "NATS_URL="+c.URLs(0), fmt.Sprint("PORT=", number), "WORKERS=3", "SESSION_SECRET=test")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	master := process.Background(t, cmd)
+	t.Cleanup(func() { syscall.Kill(-master.Pid(), syscall.SIGKILL) }) // gunicorn's workers outlive their master.
 	return fmt.Sprint("127.0.0.1:", number)
 }
 
