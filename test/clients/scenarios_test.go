@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"path/filepath"
 	"slices"
@@ -43,7 +44,7 @@ func TestScenarios(t *testing.T) {
 	}{
 		{"denied-key", deniedKey}, {"view-model", viewModel}, {"recreated-bucket", recreatedBucket}, {"restore", restore},
 		{"slow-link", slowLink}, {"kill", kill}, {"hang", hang}, {"partition", partition},
-		{"planned-stop", plannedStop}, {"wrong-password", wrongPassword}, {"refusing-server", refusingServer},
+		{"planned-stop", plannedStop}, {"wrong-password", wrongPassword}, {"refusing-server", refusingServer}, {"fork", fork},
 	} {
 		t.Run(scenario.name, func(t *testing.T) { scenario.run(newWorld(t, c, commands, scenario.name)) })
 	}
@@ -202,6 +203,25 @@ func plannedStop(w *world) {
 	w.commit(state{"data.a": "after"})
 	w.awaitViews()
 	w.awaitMembers()
+	w.requireLocks()
+}
+
+// fork must neither mix up replies, nor end what the parent holds. Go and Node.js cannot fork.
+func fork(w *world) {
+	w.programs = maps.Clone(w.programs)
+	maps.DeleteFunc(w.programs, func(name string, _ []string) bool { return !strings.HasPrefix(name, "python") })
+	w.commit(state{"data.a": "before"})
+	w.startAt(0)
+	w.each(func(a *app) error {
+		return errors.Join(a.expect(4, "fork", "fork."+a.name), a.expect(6, "get", "data.a"))
+	})
+	for _, filter := range []string{"lock.>", "members.>"} {
+		if kept := w.stored(filter); len(kept) != len(w.apps) {
+			w.t.Errorf("a child has removed a key of its parent; these are left: %v", kept)
+		}
+	}
+	w.commit(state{"data.a": "after"})
+	w.awaitViews()
 	w.requireLocks()
 }
 

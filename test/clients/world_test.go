@@ -57,9 +57,10 @@ func programs(t *testing.T) map[string][]string {
 	_, err = process.Output(exec.Command("go", "build", "-o", filepath.Join(dir, "app"), "testdata/app.go"))
 	must(t, err)
 	commands := map[string][]string{
-		"go":     {filepath.Join(dir, "app")},
-		"js":     {"node", filepath.Join(dir, "app.mjs")},
-		"python": {python, "-B", filepath.Join(dir, "app.py")},
+		"go":          {filepath.Join(dir, "app")},
+		"js":          {"node", filepath.Join(dir, "app.mjs")},
+		"python":      {python, "-B", filepath.Join(dir, "app.py")},
+		"python-sync": {python, "-B", filepath.Join(dir, "app_sync.py")},
 	}
 	maps.DeleteFunc(commands, func(name string, _ []string) bool { return !regexp.MustCompile(*only).MatchString(name) })
 	return commands

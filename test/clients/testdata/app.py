@@ -27,11 +27,29 @@ async def write(b: cleatkv.Bucket, key: str, number: int) -> int:
     return increments
 
 
+async def fork(b: cleatkv.Bucket, key: str) -> int:
+    """Each child must get an error that names the fork, on a loop of its own."""
+    children = []
+    for number in range(4):
+        await b.put(f"{key}.{number}", str(number))
+        if not (pid := os.fork()):
+            try:
+                asyncio.run(b.get(f"{key}.{number}"))
+            except cleatkv.WrongContext as error:
+                os._exit(0 if "fork" in str(error) else 1)
+            finally:
+                os._exit(1)
+        children.append(pid)
+    return sum(os.waitpid(pid, 0)[1] == 0 for pid in children)
+
+
 def failure(error: cleatkv.Error) -> dict[str, Any]:
     return {"code": CODES.get(type(error), "other"), "error": str(error)}
 
 
 async def call(b: cleatkv.Bucket, verb: str, key: str = "", size: str = "") -> int:
+    if verb == "fork":
+        return await fork(b, key)
     if verb == "flood":
         writers.extend(asyncio.create_task(write(b, key, number)) for number in range(10))
         return 0
