@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/test/port"
@@ -45,7 +46,7 @@ type packageLanguage struct {
 }
 
 var packageLanguages = []packageLanguage{
-	{"Python", "bin/venv/bin/python3", officialSteps("main.py")},
+	{"Python", "bin/venv/bin/python3", slices.Concat(officialSteps("main.py"), pythonSteps())},
 	{"JavaScript", "node", append(officialSteps("main.mjs"),
 		adapterStep("keyv", "adapters.mjs", "a cache hit in Keyv"),
 		adapterStep("express-session", "adapters.mjs", "a session's renewal in express-session"),
@@ -59,6 +60,24 @@ func officialSteps(program string) []packageStep {
 		{"view", program, false, []packageRow{{"load of a view, times the speed of its watch", speedup}}},
 		{"session", program, false, []packageRow{{"requests for 50 touches of a session at once", requests}, {"revisions that they store", revisions}}},
 	}
+}
+
+func pythonSteps() (steps []packageStep) {
+	const program = "redis_clients.py"
+	for _, verb := range []string{"get", "put"} {
+		ratio := func(rival string) []packageRow {
+			return []packageRow{{"CPU for a " + verb + ", as a ratio to " + rival, clientCPURatio}}
+		}
+		steps = append(steps,
+			packageStep{"cpu-" + verb, "main.py", false, ratio("nats-py")},
+			packageStep{"async-" + verb + "-1", program, true, ratio("redis.asyncio")},
+			packageStep{"async-" + verb + "-50", program, true, ratio("redis.asyncio, with 50 tasks")},
+			packageStep{"sync-" + verb, program, true, ratio("redis-py with hiredis, without asyncio")})
+	}
+	return append(steps,
+		adapterStep("django-get", program, "a cache hit in Django"),
+		adapterStep("django-touch", program, "a session's renewal with Django's touch"),
+		adapterStep("limits", program, "a check of limits"))
 }
 
 // adapterStep compares an operation of a framework's adapter with that of its adapter for Redis.
