@@ -89,7 +89,7 @@ class EventFeed extends Feed {
     const { revision, value } = stored;
     const initial = !this.resumed && revision <= this.began;
     if (!initial) {
-      // The expiry of a value from an old release is reported both as a removal and by its marker.
+      // The server may report an expiry as a removal directly before its marker.
       this.#flush(revision, value ? undefined : key);
       this.advance(revision);
       backlog.loaded = true;
