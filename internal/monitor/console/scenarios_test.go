@@ -31,6 +31,15 @@ func TestViewsFollowTheirData(t *testing.T) { runScenarios(t, "freshness") }
 
 func TestUnfinishedWorkIsKept(t *testing.T) { runScenarios(t, "unfinished") }
 
+func TestReviewsShowTheResult(t *testing.T) { runScenarios(t, "review") }
+
+func TestEffectAgreesWithTable(t *testing.T) {
+	node, _ := browserTools(t)
+	if _, err := process.Output(exec.Command(node, "web/test/effect.test.js")); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // runScenarios runs a test file that uses web/test/harness.js against a server of its own.
 func runScenarios(t *testing.T, name string) {
 	node, browser := browserTools(t)

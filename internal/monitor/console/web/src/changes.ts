@@ -1,6 +1,7 @@
 // A set of changes: shown before it is made, then made key by key, each only if the key is still as it was shown. Editing,
 // going back, renaming, copying and importing all end here.
 import { type Bucket, Conflict, type Entry, get, remove, Unconfirmed, write } from "./store";
+import { noteOwnSession } from "./lifetime";
 import { message } from "./session";
 import { read } from "./watch";
 
@@ -9,6 +10,7 @@ export interface Change {
   before: Entry | null; // null: there was never such a key
   after: Uint8Array | null; // null: the key is deleted
   ttl?: string; // of the new value, counted from the write
+  shedsTTL?: boolean; // the ttl was not asked for, and only replaces an inherited one
   lease?: string; // of the new value; by default the key stays on its lease
   done?: "made" | "failed" | "unknown";
   problem?: string;
@@ -36,7 +38,7 @@ export async function make(b: Bucket, c: Change): Promise<void> {
   try {
     const revision = c.before?.revision ?? 0;
     if (c.after === null) await remove(b, c.key, revision);
-    else await write(b, c.key, c.after, revision, c.ttl, c.lease ?? live(c.before)?.lease);
+    else await noteOwnSession(b, [c.key], await write(b, c.key, c.after, revision, c.ttl, c.lease ?? live(c.before)?.lease));
     c.done = "made";
   } catch (err) {
     if (err instanceof Conflict && c.before && !live(c.before)) {

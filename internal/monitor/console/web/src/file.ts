@@ -82,6 +82,13 @@ function isString(s: Scalar): boolean {
   return declared || !(isNull(s) || booleanOrNumber.test(String(s.value)));
 }
 
+/** textOf returns a scalar's value. The library adds a line break to a block that ends the file without one; the tool does not. */
+function textOf(s: Scalar, file: string): string {
+  const isBlock = s.type === "BLOCK_LITERAL" || s.type === "BLOCK_FOLDED";
+  const unterminated = isBlock && s.range?.[1] === file.length && file.slice(file.lastIndexOf("\n") + 1).trim() !== "";
+  return unterminated ? String(s.value).replace(/\n$/, "") : String(s.value);
+}
+
 const otherFormats = "For other formats, use cleat kv import.";
 
 /** parse reads JSON as YAML, of which it is a subset. */
@@ -89,6 +96,8 @@ export function parse(text: string): Map<string, Uint8Array> {
   const lines = new yaml.LineCounter();
   const doc = yaml.parseDocument(text, { schema: "failsafe", resolveKnownTags: false, lineCounter: lines, prettyErrors: true });
   const fail: Fail = (at, problem) => new Error(`Line ${lines.linePos((at as Node | null)?.range?.[0] ?? 0).line}: ${problem}`);
+  const second = doc.errors.find(({ code }) => code === "MULTIPLE_DOCS");
+  if (second) throw new Error(`Line ${lines.linePos(second.pos[0]).line}: a second YAML document starts here. Import one document at a time.`);
   if (doc.errors[0]) throw new Error("Cannot parse the file: " + doc.errors[0].message.split("\n")[0]!.replace(/:?$/, ". ") + otherFormats);
   if (!yaml.isMap(doc.contents)) throw new Error("The file must contain a mapping from keys to values. " + otherFormats);
   checkProperties(doc, fail);
@@ -107,7 +116,7 @@ export function parse(text: string): Map<string, Uint8Array> {
         throw fail(key, `${name} has no value. Write "" for an empty value, and quote null, ~ or a value that starts with #.`);
       }
       if (value.tag !== tagPrefix + "binary") {
-        found.set(name, encode(String(value.value)));
+        found.set(name, encode(textOf(value, text)));
         continue;
       }
       base64 = value.value;

@@ -1,6 +1,7 @@
 // The newest revision of the keys that hosts follow, with which their reports are compared.
 import { signal } from "@preact/signals";
 import { interruptions } from "./interruptions";
+import { keepLoading } from "./reload";
 import { type Report, reportsMax } from "./reports";
 import { mayPublish, mayReadAll } from "./session";
 import { keyCount, openBucket, validBucket, validKey } from "./store";
@@ -15,10 +16,16 @@ class Newest {
   private loaded = false;
   private watch: Watch | null = null;
   private closed = false;
+  private stopLoading = () => {};
 
   constructor(private bucket: string, private filter: string, private changed: () => void) {}
 
-  async open(): Promise<void> {
+  /** open keeps trying while the bucket is unavailable. Its reports are shown as not compared meanwhile. */
+  open(): void {
+    this.stopLoading = keepLoading(() => this.load());
+  }
+
+  private async load(): Promise<void> {
     // Any host can write these names, and they become parts of subjects.
     if (!validBucket.test(this.bucket) || !validKey.test(this.filter.replace(/[*>]/g, "x"))) return;
     if (!mayPublish(`$JS.API.STREAM.INFO.KV_${this.bucket}`) || !mayReadAll(this.bucket, this.filter)) return;
@@ -36,6 +43,7 @@ class Newest {
         this.revisions.clear();
       }),
     };
+    this.watch?.stop(); // A reconnect repeats a load that is still running.
     this.watch = new Watch(b, { patterns: [this.filter], headersOnly: true, removals },
       (e) => update(() => this.revisions.set(e.key, e.revision)), () => update(() => (this.loaded = true)));
     await this.watch.start();
@@ -43,6 +51,7 @@ class Newest {
 
   close(): void {
     this.closed = true;
+    this.stopLoading();
     this.watch?.stop();
   }
 
@@ -73,7 +82,7 @@ export class Followed {
     for (const [id, r] of wanted) {
       const newest = new Newest(r.bucket, r.filter, () => this.changed());
       this.all.set(id, newest);
-      newest.open().catch(() => newest.close()); // Its reports are shown as not compared.
+      newest.open();
     }
   }
 

@@ -75,8 +75,18 @@ export function serverName(name: string): string {
   return name.length > 24 ? `${name.slice(0, 8)}…${name.slice(-4)}` : name;
 }
 
-/** parseDuration reads what duration writes, and sums like 1h30m. Empty is 0; what cannot be read is null. */
+const durationMax = 36_525 * 86_400e9;
+
+export const durationForms = "Use a form such as 90s, 15m, 24h or 7d, up to 100 years.";
+
+/** parseDuration is nanosIn for what a user types. It also returns null for more than the server accepts. */
 export function parseDuration(text: string): number | null {
+  const nanos = nanosIn(text);
+  return nanos !== null && nanos <= durationMax ? nanos : null;
+}
+
+/** nanosIn reads what duration writes, and sums like 1h30m. Empty is 0; what cannot be read is null. */
+export function nanosIn(text: string): number | null {
   const t = text.trim();
   if (t === "" || t === "0") return 0;
   if (!/^(\d+(\.\d+)?(ms|[smhd]))+$/.test(t)) return null;

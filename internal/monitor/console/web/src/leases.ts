@@ -32,6 +32,11 @@ interface Queue {
 
 const queueSuffix = "._cleat.queue";
 
+/** The server lists this many characters of a waiter's name. */
+const listedNameMax = 48;
+
+const waiterName = (name: string) => ([...name].length === listedNameMax ? name + "…" : name || "(no value)");
+
 const subjectOf = (b: Bucket, verb: string, id = "") => `$JS.API.CLEAT.LEASE.${verb}.${b.name}` + (id && "." + id);
 
 async function request<T>(subject: string, body: object): Promise<T> {
@@ -153,7 +158,7 @@ export class Attached {
     const all = await Promise.all(keys.map(async (key) => {
       const [entry, queue] = await Promise.all([get(this.b, key), this.queues.has(key + queueSuffix) ? get(this.b, key + queueSuffix) : null]);
       const { waiting, waiters: named } = queues?.get(key) ?? { waiting: 0, waiters: [] };
-      const waiters = [...named.map((w) => w || "(no value)"), ...waitersOf(queue)];
+      const waiters = [...named.map(waiterName), ...waitersOf(queue)];
       const unnamed = queues && waiting - named.length;
       // A claim is an ID, a TTL and, if the holder has rewritten the key, the token.
       return entry?.operation === "PUT" ? [{ entry, token: Number(entry.claim.split(" ")[2]) || entry.revision, waiters, unnamed }] : [];

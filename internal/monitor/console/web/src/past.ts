@@ -1,5 +1,6 @@
 // The past of a bucket with a retention window: its changes, its keys at a moment, and the rollback to that moment.
 import { changesMax, same } from "./changes";
+import type { Fence } from "./fence";
 import { parseDuration, plural } from "./format";
 import { bucketTTL, isEphemeral, keepsTTL } from "./lifetime";
 import { matches, mayPublish } from "./session";
@@ -89,7 +90,9 @@ export function parseMoment(text: string): Moment {
     // Lists show local times to the second. Such a time stands for the end of its second, so that it includes its change.
     const time = new Date(/T\d\d:\d\d:\d\d$/.test(iso) ? iso + ".999" : iso);
     // A Date has only milliseconds, so a complete RFC 3339 time goes to the server as it is.
-    if (!isNaN(time.getTime())) return { time: /:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/.test(iso) ? iso : time.toISOString() };
+    const day = iso.slice(0, 10);
+    const exists = new Date(day).toJSON()?.startsWith(day); // A Date reads 31 February as 3 March.
+    if (exists && !isNaN(time.getTime())) return { time: /:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/.test(iso) ? iso : time.toISOString() };
   }
   throw new Error(`Invalid moment "${t}". Enter a revision, a time such as 2026-01-02 15:04:05, or a relative time such as 10m ago.`);
 }
@@ -205,6 +208,7 @@ export async function changesUpTo(b: Bucket, pattern: string, upTo: number, limi
 /** Rollback is the plan that returns keys to an earlier state. It follows the rules of cleat kv rollback; see testdata/rollbacks. */
 export interface Rollback {
   changes: Step[];
+  fence: Fence;
   skipped: { key: string; reason: string }[];
   shapeRisk: string; // how it may damage a nested file, or ""
   mayEvict: boolean; // only the command finds out which keys were evicted
@@ -221,7 +225,9 @@ export async function planRollback(b: Bucket, pattern: string, at: Moment): Prom
   if (split) throw new Error(`That moment is inside a transaction. Use revision ${split.from - 1} (before it) or ${split.to} (after it).`);
   const byKey = (s: State) => new Map(s.entries.map((e) => [e.key, e]));
   const [earlier, present] = [byKey(then), byKey(current)];
-  const plan: Rollback = { changes: [], skipped: [], shapeRisk: "", mayEvict: false };
+  const kept = current.entries.filter((e) => e.operation === "PUT" && !e.leased).map((e) => e.key);
+  const fence = { patterns: [pattern], revision: current.at.revision!, present: new Set(kept) };
+  const plan: Rollback = { changes: [], fence, skipped: [], shapeRisk: "", mayEvict: false };
   for (const key of [...new Set([...earlier.keys(), ...present.keys()])].sort(compare)) {
     const [was, is] = [earlier.get(key), present.get(key)].map((e) => (e?.operation === "PUT" ? e : undefined));
     if ((!was && !is) || key.includes("._cleat.")) continue; // Such keys are the state of locks and transactions.

@@ -1,6 +1,7 @@
 // Transactions: the changes of a rollback or an import, sent as atomic batches.
 import { headers, nuid } from "@nats-io/nats-core";
 import { type Change, kindOfChange, live } from "./changes";
+import { noteOwnSession } from "./lifetime";
 import { message } from "./session";
 import { type Bucket, confirmed, now, reasonHeader, reopen, Unconfirmed } from "./store";
 import { encode } from "./text";
@@ -95,19 +96,26 @@ function fieldsOf(step: Step): Record<string, string> {
   return fields;
 }
 
+interface Ack {
+  seq?: number;
+  error?: { err_code: number; description: string };
+}
+
 const partOverhead = 64; // bounds the Cleat-Batch-Part header
 
 async function commit(b: Bucket, batch: Step[], valueMax: number, checks: Change[] = []): Promise<void> {
   const { nc } = now();
   const id = nuid.next();
   const payloadMax = nc.info?.max_payload ?? Infinity;
+  let revision = 0;
   let largest: Step | undefined; // of the steps that are sent in parts
   const send = async (step: Step, fields: Record<string, string>, data: Uint8Array, answered: boolean) => {
     const h = headers();
     for (const [name, value] of Object.entries(fields)) h.set(name, value);
     if (!answered) return nc.publish(b.prefix + step.key, data, { headers: h });
     const reply = await confirmed(nc.request(b.prefix + step.key, data, { headers: h, timeout: 20_000 }));
-    const error = reply.data.length ? reply.json<{ error?: { err_code: number; description: string } }>().error : undefined;
+    const { error, seq }: Ack = reply.data.length ? reply.json<Ack>() : {};
+    revision = seq ?? revision;
     if (error?.err_code === 10174 || error?.err_code === 10060) throw new AtomicDisabled(error.description);
     if (error?.err_code === 10071 || error?.err_code === 10164) throw new Error("A key changed after the preview, so its transaction changed nothing.");
     if (largest && error?.err_code === 10054) throw new Error(`Cannot write ${largest.key}: ${error.description}.`);
@@ -139,4 +147,5 @@ async function commit(b: Bucket, batch: Step[], valueMax: number, checks: Change
       await send(step, part, value.subarray(offset, offset + room), i === 0 || (done && last));
     }
   }
+  await noteOwnSession(b, batch.filter((step) => step.after && !step.lease).map((step) => step.key), revision);
 }

@@ -10,7 +10,7 @@ test("the timeline marks gaps, and undoes the first change after a long quiet ti
   if (process.getuid?.() === 0) args.push("--no-sandbox");
   const browser = await chromium.launch({ executablePath: CONSOLE_BROWSER, args });
   t.after(() => browser.close());
-  const page = await browser.newPage({ viewport: { width: 1280, height: 800 }, reducedMotion: "reduce" });
+  const page = await browser.newPage({ viewport: { width: 1366, height: 657 }, reducedMotion: "reduce" });
   page.setDefaultTimeout(60_000);
   const button = (name) => page.getByRole("button", { name, exact: true });
   const see = (text) => page.getByText(text).first().waitFor();

@@ -22,7 +22,7 @@ after(async () => {
 
 /** open is a window at a view, with everything noted that ought not to happen in it. */
 async function open(at = CONSOLE_0, hash = "") {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, acceptDownloads: true, reducedMotion: "reduce" });
+  const context = await browser.newContext({ viewport: { width: 1366, height: 657 }, acceptDownloads: true, reducedMotion: "reduce" });
   const page = await context.newPage();
   page.setDefaultTimeout(within);
   const wrong = [];
@@ -320,7 +320,7 @@ step("a key with a time to live goes by itself", async () => {
   await bob.getByLabel("TTL", { exact: true }).fill("1s");
   await button(bob, "Review").click();
   await button(bob, "Save").click();
-  await see(bob, "Key deleted");
+  await see(bob, "Key expired");
 });
 
 step("who may only read is offered nothing else", async () => {
@@ -677,7 +677,7 @@ step("retention and audit are turned on in the settings, and the history then re
   await button(page, "Discard and save").click();
   await page.getByRole("dialog").waitFor({ state: "detached" });
   await button(page, "Timeline").click();
-  await page.getByRole("listitem").filter({ hasText: /TTL: 0s → 1h.*ada@APP/ }).getByRole("button").click();
+  await page.getByRole("listitem").filter({ hasText: /TTL: none → 1h.*ada@APP/ }).getByRole("button").click();
   await page.getByRole("listbox", { name: "Keys at this moment" }).getByText("good").waitFor();
   await page.context().close();
 });

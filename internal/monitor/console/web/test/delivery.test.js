@@ -35,7 +35,7 @@ before(async () => {
   const args = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
   if (process.getuid?.() === 0) args.push("--no-sandbox");
   browser = await chromium.launch({ executablePath: CONSOLE_BROWSER, args });
-  page = await browser.newPage({ viewport: { width: 1280, height: 800 }, reducedMotion: "reduce" });
+  page = await browser.newPage({ viewport: { width: 1366, height: 657 }, reducedMotion: "reduce" });
   page.setDefaultTimeout(60_000);
   page.on("pageerror", (e) => wrong.push(e.stack));
   page.on("console", (m) => /Content Security Policy|Refused|Trusted/.test(m.text()) && wrong.push(m.text()));
@@ -57,8 +57,8 @@ const names = (list) => page.getByRole("list", { name: list, exact: true }).loca
 
 /** fits checks that a dialog stays visible and nothing has to be scrolled sideways, on a desktop and on a phone. */
 async function fits(name) {
-  for (const width of [375, 1280]) {
-    await page.setViewportSize({ width, height: 800 });
+  for (const width of [375, 1366]) {
+    await page.setViewportSize({ width, height: 657 });
     if (CONSOLE_SHOTS) await page.screenshot({ path: join(CONSOLE_SHOTS, `${name}-${width}.png`) });
     const wide = await page.locator("html, .panel, .keys, .hosts, .files, dialog").evaluateAll((all) => all.filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.className));
     for (const dialog of await page.locator("dialog").all()) assert.ok(await dialog.isVisible(), `the dialog at ${width} pixels`);

@@ -203,7 +203,7 @@ export function scenario(name, f) {
   void test(name, async () => {
     const link = new Link();
     await once(link.server, "listening");
-    const page = await browser.newPage({ viewport: { width: 1280, height: 800 }, reducedMotion: "reduce", ignoreHTTPSErrors: true });
+    const page = await browser.newPage({ viewport: { width: 1366, height: 657 }, reducedMotion: "reduce", ignoreHTTPSErrors: true });
     page.setDefaultTimeout(Number(env.CONSOLE_TIMEOUT ?? 60_000));
     /** @type {Error[]} */
     const errors = [];

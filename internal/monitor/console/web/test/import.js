@@ -5,7 +5,7 @@ import { chromium } from "playwright-core";
 const [executablePath, url] = process.argv.slice(2);
 const args = ["--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update"];
 const browser = await chromium.launch({ executablePath, args });
-const page = await browser.newPage();
+const page = await browser.newPage({ viewport: { width: 1366, height: 657 } });
 page.setDefaultTimeout(120_000);
 const said = {};
 for (const [bucket, { File, Prune }] of Object.entries(await json(process.stdin))) {

@@ -7,6 +7,8 @@ type Work = (stop: AbortSignal) => Promise<unknown>;
 
 export interface Action {
   busy: boolean;
+  /** stopping is true while the work finishes its current step after a stop. */
+  stopping: boolean;
   error: unknown;
   /** run keeps its dialog open until the work ends. An attempt to close the dialog signals stop. */
   run: (f: Work) => Promise<void>;
@@ -18,6 +20,7 @@ export interface Action {
 /** useAction runs one piece of work at a time, and keeps its error. If the view is gone by then, a notice shows the error. */
 export function useAction(): Action {
   const [busy, setBusy] = useState(false);
+  const [stopping, setStopping] = useState(false);
   const [error, setError] = useState<unknown>(null);
   const own = useRef({ current: null as AbortController | null, gone: false }).current;
   useLayoutEffect(() => () => {
@@ -29,6 +32,7 @@ export function useAction(): Action {
     const controller = new AbortController();
     own.current = controller;
     if (holds) running.add(controller);
+    controller.signal.addEventListener("abort", () => setStopping(true));
     setBusy(true);
     setError(null);
     try {
@@ -41,8 +45,9 @@ export function useAction(): Action {
     running.delete(controller);
     own.current = null;
     setBusy(false);
+    setStopping(false);
   };
-  return { busy, error, run: (f) => start(f, true), attempt: (f) => start(f, false), clear: () => setError(null) };
+  return { busy, stopping, error, run: (f) => start(f, true), attempt: (f) => start(f, false), clear: () => setError(null) };
 }
 
 /** useDraft makes the page ask before it removes the component. what names the draft, and is "" if there is none. */

@@ -6,7 +6,7 @@ import { yaml } from "@codemirror/lang-yaml";
 import { bracketMatching, HighlightStyle, indentOnInput, indentUnit, syntaxHighlighting } from "@codemirror/language";
 import { highlightSelectionMatches, search, searchKeymap } from "@codemirror/search";
 import { Compartment, EditorState } from "@codemirror/state";
-import { drawSelection, EditorView, highlightActiveLine, keymap, lineNumbers } from "@codemirror/view";
+import { drawSelection, EditorView, highlightActiveLine, highlightSpecialChars, keymap, lineNumbers } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
 import type { Kind } from "../text";
 
@@ -40,11 +40,16 @@ const typeOver = EditorView.domEventHandlers({
 
 export interface Editor {
   text(): string;
-  setText(text: string): void;
+  /** load replaces the text, and takes over its line ends. replace keeps those of the present text. */
+  load(text: string): void;
+  replace(text: string): void;
   setKind(kind: Kind): void;
   focus(): void;
   destroy(): void;
 }
+
+/** endsOf returns CRLF if all lines end with it. In any other text, a CR is an ordinary character, so that no byte changes. */
+const endsOf = (text: string) => (text.includes("\r\n") && !/(?<!\r)\n/.test(text) ? "\r\n" : "\n");
 
 export function openEditor(host: HTMLElement, text: string, kind: Kind, changed: () => void): Editor {
   const root = host.shadowRoot ?? host.attachShadow({ mode: "open" });
@@ -53,26 +58,32 @@ export function openEditor(host: HTMLElement, text: string, kind: Kind, changed:
   root.append(parent);
   const language = new Compartment();
   const of = (k: Kind) => (k === "json" ? json() : k === "yaml" ? yaml() : []);
+  let lineBreak = endsOf(text);
   const view = new EditorView({
     parent,
     root,
     state: EditorState.create({
-      doc: text,
+      doc: text.replaceAll(lineBreak, "\n"),
       extensions: [
         lineNumbers(), history(), drawSelection(), indentOnInput(), bracketMatching(), highlightActiveLine(), highlightSelectionMatches(),
         search({ top: true }), indentUnit.of("  "), syntaxHighlighting(colours), theme, typeOver, EditorView.lineWrapping,
         keymap.of([...defaultKeymap, ...searchKeymap, ...historyKeymap, indentWithTab]),
         language.of(of(kind)),
+        EditorState.lineSeparator.of("\n"), highlightSpecialChars(),
+        EditorView.clipboardInputFilter.of((pasted) => pasted.replace(/\r\n?/g, "\n")),
         EditorView.contentAttributes.of({ "aria-label": "Value" }),
         EditorView.updateListener.of((u) => u.docChanged && changed()),
       ],
     }),
   });
-  // The text keeps the line breaks that it came with.
-  const lineBreak = text.includes("\r\n") ? "\r\n" : "\n";
+  const replace = (t: string) => view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: t.replaceAll(lineBreak, "\n") } });
   return {
     text: () => view.state.doc.toString().replaceAll("\n", lineBreak),
-    setText: (t) => view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: t } }),
+    load: (t) => {
+      lineBreak = endsOf(t);
+      replace(t);
+    },
+    replace,
     setKind: (k) => view.dispatch({ effects: language.reconfigure(of(k)) }),
     focus: () => view.focus(),
     destroy: () => {

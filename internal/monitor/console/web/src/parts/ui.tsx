@@ -5,7 +5,7 @@ import { signal } from "@preact/signals";
 import { message } from "../session";
 import { ago, exact, since } from "../format";
 import { mayLeave } from "../unfinished";
-import { useDraft } from "./action";
+import { type Action, useDraft } from "./action";
 import { useReturnFocus } from "./focus";
 
 const clock = signal(Date.now());
@@ -90,6 +90,31 @@ export function Dialog(p: { title: string; wide?: boolean; draft?: string; onClo
 export function Cancel(p: { label?: string; discards?: boolean; autofocus?: boolean }) {
   const close = useContext(Closing);
   return <button type="button" autofocus={p.autofocus} onClick={() => close(p.discards ?? false)}>{p.label ?? "Cancel"}</button>;
+}
+
+/**
+ * Footer ends every dialog and the editor, and stays in view while the rest scrolls. It has all that the user must see before
+ * pressing one of its buttons, or afterward: `says` for questions and counts, and the action's state and error.
+ */
+export function Footer(p: { action?: Action; says?: ComponentChildren; children: ComponentChildren }) {
+  return (
+    <footer>
+      <div class="says">
+        <Problem error={p.action?.error} />
+        {p.action?.stopping && <p role="status">Stopping after the current step…</p>}
+        {p.says}
+      </div>
+      <div class="buttons">{p.children}</div>
+    </footer>
+  );
+}
+
+/**
+ * Accept is the button that accepts a loss. It never submits a form or takes the focus, and ignores the second click of a double
+ * click, so repeating the input that raised the question does not answer it.
+ */
+export function Accept(p: { class?: string; disabled: boolean; onAccept: () => unknown; children: ComponentChildren }) {
+  return <button type="button" class={p.class ?? "danger"} disabled={p.disabled} onClick={(e) => e.detail < 2 && p.onAccept()}>{p.children}</button>;
 }
 
 export function Field(p: { label: string; hint?: ComponentChildren; children: ComponentChildren }) {

@@ -2,8 +2,8 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Change, live, same } from "../changes";
 import { copy, save } from "../file";
-import { duration, parseDuration, plural, size, span } from "../format";
-import { bucketTTL, isEphemeral, keepsTTL } from "../lifetime";
+import { duration, durationForms, parseDuration, plural, size, span } from "../format";
+import { exactPut, isRefused, noteOwnSession, reviewOf } from "../lifetime";
 import { historyMax, historyOf } from "../past";
 import { whenOnline } from "../reload";
 import { tell } from "../session";
@@ -16,9 +16,10 @@ import type { Editor } from "../parts/code";
 import { Expiry } from "../parts/expiry";
 import { useLoad } from "../parts/load";
 import { Reason } from "../parts/reason";
+import { Review } from "../parts/review";
 import { Contradictions, useContradictions } from "../parts/shape";
 import { Difference, Value } from "../parts/directory";
-import { Ago, Empty, Field, focused, Problem, Since, useKeys } from "../parts/ui";
+import { Ago, Empty, Field, focused, Footer, Problem, Since, useKeys } from "../parts/ui";
 import { Changes } from "./changes";
 import { Ownership } from "./leases";
 import { Move } from "./transfer";
@@ -111,8 +112,8 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
               <Value value={there.value} />
             </>
           ) : (
-            <Empty title={entry ? "Key deleted" : "Key not found"}>
-              {entry && <p>Deleted <Since at={entry.created} /> at revision {entry.revision}. The history may still have earlier values.</p>}
+            <Empty title={entry ? (entry.expiry ? "Key expired" : "Key deleted") : "Key not found"}>
+              {entry && <p>{entry.expiry ? "Expired" : "Deleted"} <Since at={entry.created} /> at revision {entry.revision}.{!entry.expiry && " The history may still have earlier values."}</p>}
               {writable && <p><button type="button" class="main" onClick={() => setTab("edit")}>{entry ? "Recreate key" : "Create key"}</button></p>}
             </Empty>
           )}
@@ -136,7 +137,7 @@ function ttlOf(entry: Entry | null): string {
 function ttlHeader(b: Bucket, ttl: string): string {
   if (ttl === "never") return ttl;
   const lives = parseDuration(ttl);
-  if (lives === null) throw new Error(`Invalid TTL "${ttl}". Use a form such as 90s, 15m, 24h or 7d.`);
+  if (lives === null) throw new Error(`Invalid TTL "${ttl}". ${durationForms}`);
   if (lives && lives < shortest(b)) throw new Error(`The TTL must be at least ${span(shortest(b))}.${shortest(b) > 1e9 ? " To allow a shorter one, lower the marker TTL." : ""}`);
   return lives ? `${Math.ceil(lives / 1e9)}s` : "";
 }
@@ -207,7 +208,9 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const own = live(newer) && sent.some((v) => same(v, newer!.value)) ? newer : null;
   const meanwhile = own ? null : newer;
   const ttlChanged = ttl !== ttlOf(seen);
-  const noTTL = parseDuration(ttl) === 0;
+  const [header, setHeader] = useState(""); // of the reviewed TTL
+  const change = draft && exactPut(p.bucket, p.name, seen, draft, header);
+  const remarks = change ? reviewOf(p.bucket, [change], false) : [];
   useDraft(edited || file || reason || (ttlChanged && !vanished) ? `Your change to ${p.name}` : "");
 
   const changed = () => {
@@ -230,24 +233,25 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
     setSent([]);
     action.clear();
   }, [own, action.busy]);
-  const review = () => {
-    action.clear();
-    setDraft(value());
-  };
+  const review = () =>
+    action.attempt(async () => {
+      setHeader(ttlHeader(p.bucket, ttl));
+      setDraft(value());
+    });
   const back = () => {
     setDraft(null);
     setTimeout(() => editor.current?.focus()); // It is hidden until then.
   };
   const store = () =>
     action.attempt(async (stop) => {
-      const conflict = new Error("Not saved: another client changed the key after you opened it. Review the change above.");
+      const conflict = new Error(`Not saved: ${meanwhile?.expiry ? "the key expired" : "another client changed the key"} after you opened it. Review the change above.`);
       if (meanwhile) throw conflict;
-      const header = ttlHeader(p.bucket, ttl) || (keepsTTL(p.bucket) && ttlOf(seen) ? bucketTTL(p.bucket) : "");
-      const put = (revision: number) => write(p.bucket, p.name, draft!, revision, header, live(seen)?.lease, reason);
+      const put = (revision: number) => write(p.bucket, p.name, draft!, revision, change!.ttl, live(seen)?.lease, reason);
       setSent([...sent, draft!]);
       try {
         // A marker may have been removed since it was read.
         const revision = await put(seen?.revision ?? 0).catch((err: unknown) => (err instanceof Conflict && seen && !live(seen) ? put(0) : Promise.reject(err)));
+        await noteOwnSession(p.bucket, [p.name], revision);
         setSent([]);
         if (stop.aborted) tell(`Saved ${p.name} as revision ${revision}.`);
         else finish(revision);
@@ -259,29 +263,38 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const onKey = (e: KeyboardEvent) => {
     if ((e.ctrlKey || e.metaKey) && e.key === "s") {
       e.preventDefault();
-      if (!draft) review();
-      else if (problems?.length === 0) void store();
+      if (!draft) void review();
+      else if (problems?.length === 0 && !isRefused(remarks)) void store();
     }
   };
 
+  const warnings = (
+    <>
+      <Review remarks={remarks} />
+      {live(seen)?.lease && <p>If the key is a lock, its holder stops.</p>}
+      {live(seen)?.claim && <p>The key is a lock. Its holder stops, and nobody can take the lock until you delete the key.</p>}
+      {wrong && !file && <p class="problem">{wrong}</p>}
+      <Contradictions problems={problems} />
+    </>
+  );
   return (
     <div class="edit" onKeyDown={onKey}>
       {vanished && <p class="meanwhile" role="alert">This key has expired or was removed. Saving creates it again.</p>}
       {meanwhile && (
         <div class="meanwhile" role="alert">
           <p>
-            <b>{meanwhile.operation === "PUT" ? "Another client changed this key" : "Another client deleted this key"}</b> <Since at={meanwhile.created} />,
+            <b>{meanwhile.operation === "PUT" ? "Another client changed this key" : meanwhile.expiry ? "This key has expired" : "Another client deleted this key"}</b> <Since at={meanwhile.created} />,
             at revision {meanwhile.revision}. Saving fails until you overwrite that change or discard yours.
           </p>
           <div class="actions">
             <button type="button" onClick={() => setTheirs(!theirs)}>{theirs ? "Hide their change" : "Show their change"}</button>
-            <button type="button" onClick={() => { setSeen(meanwhile); setTheirs(false); setDraft(value()); action.clear(); }}>Overwrite</button>
+            <button type="button" onClick={() => { setSeen(meanwhile); setTheirs(false); void review(); }}>Overwrite</button>
             <button
               type="button"
               onClick={() => {
                 const text = decode(live(meanwhile)?.value ?? new Uint8Array());
                 if (text === null || file || !editor.current) return p.onClose(false);
-                editor.current.setText(text);
+                editor.current.load(text);
                 setEdited(false);
                 setTTL(ttlOf(meanwhile));
                 setSeen(meanwhile);
@@ -308,13 +321,13 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
                 {kinds.map((k) => <label key={k}><input type="radio" name="kind" checked={k === kind} onChange={() => setKind(k)} />{nameOfKind[k]}</label>)}
               </div>
               {kind === "json" && (
-                <button type="button" disabled={wrong !== null} onClick={() => editor.current?.setText(indent(editor.current.text()))}>Indent</button>
+                <button type="button" disabled={wrong !== null} onClick={() => editor.current?.replace(indent(editor.current.text()))}>Indent</button>
               )}
               <label class="file">Load file<input type="file" onChange={(e) => void e.currentTarget.files?.[0]?.arrayBuffer().then((b) => {
                 const bytes = new Uint8Array(b);
                 const text = decode(bytes);
                 if (text === null) setFile(bytes);
-                else { editor.current?.setText(text); if (kindOfText(text) !== kind) setKind(kindOfText(text)); }
+                else { editor.current?.load(text); if (kindOfText(text) !== kind) setKind(kindOfText(text)); }
               })} /></label>
             </div>
             <TextEditor initial={decode(initial)!} kind={kind} editor={(e) => (editor.current = e)} onChange={changed} />
@@ -327,24 +340,17 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
         <>
           <h3>{before ? "Changes" : "New value"}</h3>
           <Difference before={before} after={draft} />
-          {ttlChanged && <p>{noTTL ? `The per-key TTL will be removed.${p.bucket.info.config.max_age ? " The bucket's TTL applies." : ""}` : `The TTL will be ${ttl}.`}</p>}
-          {live(seen)?.lease && <p>The key stays on its lease, and is deleted when that ends. If the key is a lock, its holder stops.</p>}
-          {live(seen)?.claim && <p>The key is a lock. Its holder stops, and nobody can take the lock until you delete the key.</p>}
-          {(live(seen)?.session || (!live(seen) && isEphemeral(p.bucket, p.name))) && <p>The key is ephemeral. It will belong to this page, and is deleted after you close the page.</p>}
-          {wrong && !file && <p class="problem">{wrong}</p>}
-          <Contradictions problems={problems} />
           <Reason bucket={p.bucket} value={reason} onInput={setReason} />
         </>
       )}
-      <Problem error={action.error} />
-      <footer>
+      <Footer action={action} says={draft && warnings}>
         <button type="button" disabled={action.busy} onClick={() => (draft ? back() : p.onClose(false))}>{draft ? "Back to editor" : "Cancel"}</button>
         {draft ? (
-          problems && <button type="button" class="main" ref={focused} disabled={action.busy || (before !== null && same(before, draft) && !ttlChanged)} onClick={store}>{problems.length ? "Save anyway" : "Save"}</button>
+          problems && !isRefused(remarks) && <button type="button" class="main" ref={focused} disabled={action.busy || (before !== null && same(before, draft) && !ttlChanged)} onClick={store}>{problems.length ? "Save anyway" : "Save"}</button>
         ) : (
           <button type="button" class="main" title="Ctrl+S" onClick={review}>Review</button>
         )}
-      </footer>
+      </Footer>
     </div>
   );
 }
@@ -374,11 +380,10 @@ export function NewEntry({ bucket, below, onClose }: { bucket: Bucket; below: st
           }}
         >
           <Field label="Key" hint="Dots form a hierarchy, as in app.limits.rate"><input ref={focused} spellcheck={false} value={key} onInput={(e) => setKey(e.currentTarget.value.trim())} /></Field>
-          <Problem error={action.error} />
-          <footer>
+          <Footer action={action}>
             <button type="button" onClick={() => onClose(null)}>Cancel</button>
             <button type="submit" class="main" disabled={!key || action.busy}>Next</button>
-          </footer>
+          </Footer>
         </form>
       )}
     </>
@@ -422,8 +427,8 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
         <tbody>
           {value.map((e) => (
             <tr key={e.revision}>
-              <td>{e.revision}</td>
-              <td>{names[e.operation]}</td>
+              <td class="revision">{e.revision}</td>
+              <td>{e.expiry ? "expired" : names[e.operation]}</td>
               <td><Ago at={e.created} /></td>
               {audited && <td class="writer">{e.writer || "unknown"}{e.message && <q>{e.message}</q>}</td>}
               <td class="number wide">{e.operation === "PUT" ? size(e.size) : ""}</td>
@@ -431,7 +436,7 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
               <td><input type="radio" name="to" aria-label={`Compare to revision ${e.revision}`} checked={e === to} onChange={() => setPair({ from: from?.revision ?? null, to: e.revision })} /></td>
               <td>
                 {p.writable && e.revision !== p.latest?.revision && e.operation === "PUT" && (
-                  <button type="button" class="plain" onClick={() => setBack({ key: p.name, before: p.latest, after: e.value, ttl: e.ttl })}>Restore</button>
+                  <button type="button" class="plain" onClick={() => setBack(exactPut(p.bucket, p.name, p.latest, e.value, e.ttl))}>Restore</button>
                 )}
               </td>
             </tr>

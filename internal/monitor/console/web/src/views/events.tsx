@@ -1,6 +1,6 @@
 // A bucket's stream purges and edits, which have no revision and so are not among its changes.
 import { useEffect } from "preact/hooks";
-import { exact } from "../format";
+import { duration, exact, nanosIn, size } from "../format";
 import { refreshEvery, useLoad } from "../parts/load";
 import { Problem } from "../parts/ui";
 import { type Bucket, describeWriter, now, type Writer } from "../store";
@@ -48,9 +48,21 @@ const settingNames = new Map([
   ["cleat.compact_after", "compact after"],
 ]);
 
+const durations = new Set(["max_age", "duplicate_window", "subject_delete_marker_ttl", "cleat.retain", "cleat.compact_after"]);
+const sizes = new Set(["max_bytes", "max_msg_size", "cleat.retain_bytes"]);
+
+/** shownValue writes a setting's value as the settings form does. */
+function shownValue(name: string, text: string): string {
+  const nanos = durations.has(name) ? nanosIn(text) : null;
+  if (nanos !== null) return nanos ? duration(nanos) : "none";
+  if (name.startsWith("max_") && text === "-1") return "no limit";
+  if (sizes.has(name) && /^\d+$/.test(text)) return size(Number(text));
+  return text === "true" ? "on" : text === "false" ? "off" : text;
+}
+
 function describeChange(c: SettingChange): string {
   const name = settingNames.get(c.name) ?? c.name;
-  return c.from === c.to ? `${name} changed` : `${name}: ${c.from} → ${c.to}`;
+  return c.from === c.to ? `${name} changed` : `${name}: ${shownValue(c.name, c.from)} → ${shownValue(c.name, c.to)}`;
 }
 
 function summary(e: BucketEvent): string {

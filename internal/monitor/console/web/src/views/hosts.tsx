@@ -42,7 +42,10 @@ export function Hosts({ bucket, query, selected }: { bucket: Bucket; query: stri
   if (!all) return reports.error.value ? <Problem error={reports.error.value} /> : <Loading text="Loading reports…" />;
   const rows = all.filter((r) => (/[*>]/.test(query) ? matches(query, r.key) : [r.host, r.path, r.bucket, r.keys, state(r), liveText(r)].some((t) => t.includes(query))));
   const tally = new Map<string, number>();
-  const summary = (r: Report) => (liveness(r) === false ? "offline" : r.state === "applied" && followed.newest(r) === null ? "not compared" : state(r));
+  const summary = (r: Report) => {
+    if (liveness(r) === false) return r.state.endsWith("failed") ? `${r.state}, offline` : "offline";
+    return r.state === "applied" && followed.newest(r) === null ? "not compared" : state(r);
+  };
   for (const word of rows.map(summary)) tally.set(word, (tally.get(word) ?? 0) + 1);
   return (
     <>

@@ -8,7 +8,7 @@ import { type Bucket, describeWriter, type Entry, epochOf, mayWrite, remove } fr
 import { glance } from "../text";
 import { useAction } from "../parts/action";
 import { useBucket, useLoad } from "../parts/load";
-import { Ago, Cancel, Dialog, Empty, Loading, Problem, useKeys } from "../parts/ui";
+import { Accept, Ago, Cancel, Dialog, Empty, Loading, Footer, Problem, useKeys } from "../parts/ui";
 import { closeSubview } from "../parts/focus";
 
 const refreshEvery = 2_000; // A new waiter changes no key.
@@ -91,7 +91,7 @@ function Holders({ bucket }: { bucket: Bucket }) {
                   <td class="holder">{glance(l.entry)}{!l.entry.lease && <small>no lease; stays listed if it crashes</small>}</td>
                   <td class="number">{l.token}</td>
                   <td class="wide"><Ago at={l.entry.created} /></td>
-                  <td>
+                  <td class="holder">
                     {l.waiters.join(", ")}
                     {l.unnamed !== 0 && <small>{l.unnamed === null ? "the server's queue is unknown" : `and ${count(l.unnamed)} more`}</small>}
                   </td>
@@ -164,11 +164,10 @@ function Confirm({ ending, onClose }: { ending: Ending; onClose: () => void }) {
   return (
     <Dialog title={`${ending.verb} ${ending.what}`} onClose={onClose}>
       <p>{ending.effect}</p>
-      <Problem error={action.error} />
-      <footer>
+      <Footer action={action}>
         <Cancel />
-        <button type="button" class="danger" disabled={action.busy} onClick={confirm}>{ending.verb}</button>
-      </footer>
+        <Accept disabled={action.busy} onAccept={confirm}>{ending.verb}</Accept>
+      </Footer>
     </Dialog>
   );
 }

@@ -1,5 +1,6 @@
 // The preview of a rollback, and its outcome.
 import { useMemo, useState } from "preact/hooks";
+import { checkFence, FenceBroken } from "../fence";
 import { count, plural } from "../format";
 import { type Moment, planRollback } from "../past";
 import { batchesOf, commitInBatches, mayEvict } from "../txn";
@@ -8,7 +9,7 @@ import type { Bucket } from "../store";
 import { useAction } from "../parts/action";
 import { useLoad } from "../parts/load";
 import { Reason } from "../parts/reason";
-import { Cancel, Dialog, Empty, Loading, Problem } from "../parts/ui";
+import { Accept, Cancel, Dialog, Empty, Footer, Loading, Problem } from "../parts/ui";
 import { ChangeList } from "./changes";
 
 const skippedShownMax = 20;
@@ -44,23 +45,24 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: 
       <>
         {error ? <Problem error={error} /> : <Loading text="Comparing with the present…" />}
         {isOutside(error) && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={p.followsGap ? "--before REVISION" : flag} />}
-        <footer><Cancel label="Close" />{error !== null && <button type="button" onClick={p.onAgain}>Preview again</button>}</footer>
+        <Footer><Cancel label="Close" />{error !== null && <button type="button" onClick={p.onAgain}>Preview again</button>}</Footer>
       </>
     );
   }
   const { changes, skipped } = plan;
   const transactions = batchesOf(plan.changes).length;
   const failed = Boolean(action.error);
+  const othersChanged = action.error instanceof FenceBroken;
   const run = () =>
     action.run(async (stop) => {
+      if (!othersChanged) await checkFence(p.bucket, plan.fence, changes);
       const evicts = await mayEvict(p.bucket, changes, p.reason); // The bucket may have filled up since the preview.
       await commitInBatches(p.bucket, plan.changes, setDone, p.reason, stop);
       tell(`Rolled back ${plural(changes.length, "key")}.${evicts ? " The bucket is nearly full, so that may have evicted keys." : ""}`, evicts);
       p.onClose();
     });
-  return (
+  const warnings = (
     <>
-      {changes.length > 0 ? <ChangeList changes={changes} /> : <Empty title="No changes"><p>There is nothing that a rollback can restore.</p></Empty>}
       {skipped.length > 0 && (
         <p class="meanwhile skipped">
           Skipped, because a rollback cannot restore them:{" "}
@@ -79,6 +81,13 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: 
           which checks the selected keys afterward: <Command name="rollback" bucket={p.bucket} pattern={p.pattern} flags={flag} />
         </p>
       )}
+    </>
+  );
+  const confirmed = `${count(done)} of ${plural(changes.length, "key")} confirmed as rolled back.`;
+  const outcome = <p role="status">{confirmed}{failed && " A new preview shows the remaining changes."}</p>;
+  return (
+    <>
+      {changes.length > 0 ? <ChangeList changes={changes} finished={done} /> : <Empty title="No changes"><p>There is nothing that a rollback can restore.</p></Empty>}
       {skipped.some((s) => s.reason === "purged") && <BackupHint bucket={p.bucket} pattern={p.pattern} flag={flag} />}
       {skipped.some((s) => s.reason === "expired") && p.bucket.info.config.max_age > 0 && (
         <p class="quiet">If the bucket's TTL is a mistake, change it in the bucket's settings first.</p>
@@ -90,16 +99,13 @@ function Preview(p: { bucket: Bucket; pattern: string; at: Moment; followsGap?: 
         </p>
       )}
       {changes.length > 0 && <Reason bucket={p.bucket} value={p.reason} onInput={p.onReason} />}
-      <Problem error={action.error} />
-      {failed && <p>{count(done)} of {plural(changes.length, "key")} confirmed as rolled back. A new preview shows the remaining changes.</p>}
-      <footer>
+      <Footer action={action} says={(failed && !othersChanged) || action.busy ? outcome : warnings}>
         {action.busy && <progress value={done} max={changes.length} />}
+        {othersChanged && <Accept class="left" disabled={action.busy} onAccept={run}>Roll back, and keep those keys</Accept>}
         <Cancel autofocus label={failed || changes.length === 0 ? "Close" : "Cancel"} />
         {failed && <button type="button" class="main" onClick={p.onAgain}>Preview again</button>}
-        {!failed && changes.length > 0 && (
-          <button type="button" class="main" disabled={action.busy} onClick={run}>Roll back {plural(changes.length, "key")}</button>
-        )}
-      </footer>
+        {!failed && changes.length > 0 && <Accept class="main" disabled={action.busy} onAccept={run}>Roll back {plural(changes.length, "key")}</Accept>}
+      </Footer>
     </>
   );
 }

@@ -1,12 +1,12 @@
 // The dialogs that create, edit and delete a bucket.
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useAction } from "../parts/action";
-import { Cancel, Dialog, Field, Problem, Submit } from "../parts/ui";
+import { Accept, Cancel, Dialog, Field, Footer, Submit } from "../parts/ui";
 import { discards } from "../discard";
-import { count, duration, parseDuration } from "../format";
+import { count, duration, durationForms, parseDuration } from "../format";
 import { go } from "../route";
 import { mayPublish, session, tell } from "../session";
-import { type Bucket, createBucket, deleteBucket, editBucket, reopen, type Settings, settingsOf, validBucket } from "../store";
+import { type Bucket, createBucket, deleteBucket, editBucket, openBucket, reopen, type Settings, settingsOf, validBucket } from "../store";
 import { release } from "../unfinished";
 
 const fresh: Settings = { name: "", description: "", history: 10, replicas: 1, storage: "file", ttl: 0, markerTTL: 0, maxBytes: -1, maxValueSize: -1, retain: "", compactAfter: "", audit: false };
@@ -30,7 +30,7 @@ function shownBytes(n: number): string {
 
 function nanosOf(text: string): number {
   const d = parseDuration(text);
-  if (d === null) throw new Error(`Invalid duration "${text}". Use a form such as 90s, 15m, 24h or 7d.`);
+  if (d === null) throw new Error(`Invalid duration "${text}". ${durationForms}`);
   return d;
 }
 
@@ -78,24 +78,25 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
   const [s] = useState(() => (bucket ? settingsOf(bucket) : { ...fresh, replicas: clustered() ? 3 : 1 }));
   const [opened] = useState(bucket); // The form and the accepted losses do not apply to a recreated bucket.
   const action = useAction();
-  const [losses, setLosses] = useState<string[]>([]); // shown for the present input; the next submit accepts them
+  const [losses, setLosses] = useState<string[]>([]); // shown for the present input; only their button accepts them
   const confirmation = losses.some((loss) => loss.includes("discard")) ? "Discard and save" : "Save anyway";
   const form = useRef<HTMLFormElement>(null);
   const initial = useRef(new Map<keyof Settings, string>());
   useLayoutEffect(() => void (initial.current = textsOf(form.current!)), []);
   const changed = () => [...textsOf(form.current!)].filter(([name, text]) => text !== initial.current.get(name));
   const [edited, setEdited] = useState(false);
-  const submit = (e: SubmitEvent) => {
-    e.preventDefault();
-    void action.run(async (stop) => {
+  const save = (accepted: boolean) =>
+    action.run(async (stop) => {
       const change: Partial<Settings> = Object.fromEntries(changed().map(([name, text]) => [name, parsers[name](text)]));
       const [next, warning] = [{ ...s, ...change }, valueLimitWarning(change)];
       if (!validBucket.test(next.name)) throw new Error("A bucket name can contain only letters, digits, _ and -.");
       if (opened) {
-        const found = await edit(opened, change, losses.length > 0, stop);
+        const found = await edit(opened, change, accepted, stop);
         if (found.length) return setLosses(found);
         tell(`Updated bucket ${next.name}.${warning}`, warning !== "");
       } else {
+        // The server would take a repeated create for a success.
+        if (await openBucket(next.name).catch(() => null)) throw new Error(`Bucket ${next.name} already exists.`);
         await createBucket(next);
         if (warning) tell(`Created bucket ${next.name}.${warning}`, true);
         release();
@@ -103,6 +104,9 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
       }
       onClose(true);
     });
+  const submit = (e: SubmitEvent) => {
+    e.preventDefault();
+    void save(false);
   };
   const onInput = () => {
     setEdited(changed().length > 0);
@@ -147,13 +151,12 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
             </Field>
           )}
         </fieldset>
-        {losses.length > 0 && <p class="meanwhile" role="alert">{losses.join(" ")}</p>}
-        <Problem error={action.error} />
-        <footer>
+        <Footer action={action} says={losses.length > 0 && <p class="meanwhile" role="alert">{losses.join(" ")}</p>}>
           {onDelete && mayPublish(`$JS.API.STREAM.DELETE.${bucket!.stream}`) && <button type="button" class="danger left" disabled={action.busy} onClick={onDelete}>Delete bucket…</button>}
           <Cancel discards label={fixed ? "Close" : "Cancel"} />
-          {!fixed && <Submit busy={action.busy} class={losses.length ? "danger" : "main"}>{losses.length ? confirmation : bucket ? "Save" : "Create"}</Submit>}
-        </footer>
+          {!fixed && losses.length === 0 && <Submit busy={action.busy}>{bucket ? "Save" : "Create"}</Submit>}
+          {losses.length > 0 && <Accept disabled={action.busy} onAccept={() => save(true)}>{confirmation}</Accept>}
+        </Footer>
       </form>
     </Dialog>
   );
@@ -181,11 +184,10 @@ export function DeleteBucket({ bucket, onClose }: { bucket: Bucket; onClose: () 
       >
         <p>This deletes all keys and their history on every server. It cannot be undone.</p>
         <Field label={`Type ${bucket.name} to confirm`}><input autofocus autocomplete="off" spellcheck={false} value={typed} onInput={(e) => setTyped(e.currentTarget.value)} /></Field>
-        <Problem error={action.error} />
-        <footer>
+        <Footer action={action}>
           <Cancel />
           <Submit busy={action.busy} class="danger" disabled={typed !== bucket.name}>Delete bucket</Submit>
-        </footer>
+        </Footer>
       </form>
     </Dialog>
   );

@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import type { Credentials } from "../session";
 import { useAction } from "../parts/action";
-import { Field, Problem, Submit } from "../parts/ui";
+import { Field, Footer, Submit } from "../parts/ui";
 
 const kinds: [Credentials["kind"], string][] = [
   ["password", "Password"], ["creds", "Creds file"], ["token", "Token"], ["nkey", "NKey"], ["none", "None"],
@@ -55,8 +55,7 @@ export function SignInForm(p: { label: string; onSignIn: (c: Credentials) => Pro
         {kind === "creds" && <Field label="File" hint="The server receives the JWT and a signature, but not the private key."><input name="file" type="file" accept=".creds,text/plain" /></Field>}
         {kind === "none" && <p class="quiet">For servers that do not require authentication.</p>}
       </div>
-      <Problem error={action.error} />
-      <Submit busy={action.busy}>{p.label}</Submit>
+      <Footer action={action}><Submit busy={action.busy}>{p.label}</Submit></Footer>
     </form>
   );
 }

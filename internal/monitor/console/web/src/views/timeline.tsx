@@ -2,7 +2,7 @@
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { count, exact, plural, size } from "../format";
 import { changesUpTo, checkPattern, hasLargeValues, type Moment, parseMoment, type PastEntry, readAt, retentionOf, type Revisions, splitBy, type State } from "../past";
-import { go, href } from "../route";
+import { go, href, route } from "../route";
 import { type Bucket, type Entry, epochOf, mayWrite, settingsOf } from "../store";
 import { type Change, Feed, stepOf } from "../timeline";
 import { glance } from "../text";
@@ -18,9 +18,16 @@ import { BackupHint, Command, GapHint, isOutside, RollbackDialog, type Target } 
 
 export function TimelineView(p: { name: string; at: string | null; pattern: string }) {
   const [target, setTarget] = useState<Target | null>(null); // It is kept here, so that no change of the bucket removes the dialog.
+  const openedAt = useRef("");
+  const here = href(route.value);
+  useLayoutEffect(() => void (here !== openedAt.current && setTarget(null)), [here]);
+  const open = (chosen: Target) => {
+    openedAt.current = href(route.peek());
+    setTarget(chosen);
+  };
   return (
     <>
-      <Page {...p} onRollBack={setTarget} />
+      <Page {...p} onRollBack={open} />
       {target && <RollbackDialog {...target} onClose={() => setTarget(null)} />}
     </>
   );
@@ -90,7 +97,7 @@ function Timeline({ bucket, at, pattern, onRollBack }: PageProps & { bucket: Buc
   };
   const submit = (e: SubmitEvent) => {
     e.preventDefault();
-    const moment = String(new FormData(e.currentTarget as HTMLFormElement).get("moment")).trim();
+    const moment = String(new FormData(e.currentTarget as HTMLFormElement).get("moment")).trim().replace(/^#(?=\d+$)/, "");
     const problem = problemOf(() => moment && parseMoment(moment));
     if (problem) setInvalid(problem);
     else show(moment || null);
@@ -139,7 +146,9 @@ function Timeline({ bucket, at, pattern, onRollBack }: PageProps & { bucket: Buc
         {!changes ? (
           !feed.error.value && <Loading text="Loading changes…" />
         ) : changes.length === 0 ? (
-          <Empty title="No changes found" />
+          <Empty title="No changes found">
+            {!/[*>]/.test(pattern) && <p>This filter matches only the key {pattern}. For the keys below it, use <code>{pattern}.&gt;</code></p>}
+          </Empty>
         ) : (
           <Changes changes={changes} values={!hasLargeValues(bucket)} selected={selected} onOpen={open}
             hasGaps={hasGaps} gapBefore={(i) => gapText(gapBefore(i), pattern)} />

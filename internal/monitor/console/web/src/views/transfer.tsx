@@ -1,15 +1,16 @@
 // Keys to and from files, and from one name to another.
 import { useState } from "preact/hooks";
 import { branch, type Change, changesMax, live, moved } from "../changes";
+import type { Fence } from "../fence";
 import { load, parse, print, save } from "../file";
 import { plural, someOf } from "../format";
 import { isTemporary } from "../lifetime";
 import { tell } from "../session";
-import { type Bucket, type Entry, readsAll, requireAll, storable, validKey } from "../store";
+import { type Bucket, type Entry, readsAll, reopen, requireAll, storable, validKey } from "../store";
 import { read } from "../watch";
 import { useAction } from "../parts/action";
 import { useLoad } from "../parts/load";
-import { Cancel, Dialog, Field, Problem, Submit } from "../parts/ui";
+import { Cancel, Dialog, Field, Footer, Submit } from "../parts/ui";
 import { Changes } from "./changes";
 
 const below = (path: string) => (path ? path + ".>" : ">");
@@ -50,8 +51,7 @@ export function Export(p: { bucket: Bucket; path: string; onClose: () => void })
         </div>
         {hidden && <p class="meanwhile">{hidden}</p>}
         <p class="quiet">From the command line: <code>cleat kv export {p.bucket.name}{p.path && ` '${p.path}.>'`}</code></p>
-        <Problem error={action.error} />
-        <footer><Cancel /><Submit busy={action.busy}>Export</Submit></footer>
+        <Footer action={action}><Cancel /><Submit busy={action.busy}>Export</Submit></Footer>
       </form>
     </Dialog>
   );
@@ -60,6 +60,7 @@ export function Export(p: { bucket: Bucket; path: string; onClose: () => void })
 interface Plan {
   changes: Change[];
   note: string;
+  fence?: Fence;
 }
 
 /** planned compares a file with the bucket, by the rules of cleat kv import. */
@@ -70,6 +71,7 @@ async function planned(b: Bucket, wanted: Map<string, Uint8Array>, path: string,
   const outside = keys.filter((key) => path && !(key + ".").startsWith(path + "."));
   if (outside.length > 0) throw new Error(`These keys are outside the branch: ${someOf(outside)}. Start them with "${path}.", or use the bucket's Import.`);
   if (prune) await requireAll(b, below(path), "Deleting the keys that are not in the file");
+  const fence = prune ? { patterns: path ? [path, below(path)] : [">"], revision: (await reopen(b)).info.state.last_seq } : undefined;
   for (let i = 0; i < keys.length; i += 200) {
     await read(b, { patterns: keys.slice(i, i + 200) }, (e) => before.set(e.key, e));
   }
@@ -84,7 +86,7 @@ async function planned(b: Bucket, wanted: Map<string, Uint8Array>, path: string,
     throw new Error("The file has no keys, so the import would only delete. If you mean that, use cleat kv import --allow-empty.");
   }
   const names = someOf(kept);
-  return { changes, note: names && `The keys of leases, sessions and locks are kept: ${names}` };
+  return { changes, fence, note: names && `The keys of leases, sessions and locks are kept: ${names}` };
 }
 
 export function Import(p: { bucket: Bucket; path: string; onClose: () => void }) {
@@ -113,8 +115,7 @@ export function Import(p: { bucket: Bucket; path: string; onClose: () => void })
           <textarea rows={10} spellcheck={false} value={text} placeholder={"app.name: cleat\napp.port: 8080"} onInput={(e) => setText(e.currentTarget.value)} />
         </Field>
         <label class="check"><input type="checkbox" checked={prune} onChange={(e) => setPrune(e.currentTarget.checked)} />Delete keys {where} that are not in the file</label>
-        <Problem error={action.error} />
-        <footer><Cancel /><Submit busy={action.busy} disabled={!text.trim()}>Preview</Submit></footer>
+        <Footer action={action}><Cancel /><Submit busy={action.busy} disabled={!text.trim()}>Preview</Submit></Footer>
       </form>
     </Dialog>
   );
@@ -147,8 +148,7 @@ export function Move(p: { bucket: Bucket; from: string; below: boolean; keep: bo
         <Field label="New name" hint={p.below ? "Applies to every key in the branch, one key at a time (not atomically)" : undefined}>
           <input autofocus spellcheck={false} value={to} onInput={(e) => setTo(e.currentTarget.value.trim())} />
         </Field>
-        <Problem error={action.error} />
-        <footer><Cancel /><Submit busy={action.busy} disabled={to === p.from || !to}>Preview</Submit></footer>
+        <Footer action={action}><Cancel /><Submit busy={action.busy} disabled={to === p.from || !to}>Preview</Submit></Footer>
       </form>
     </Dialog>
   );
