@@ -8,7 +8,7 @@ import type { Deadline } from "./portable/options.js";
 const replyBytesMax = 32 << 20;
 /** While replies are small, more reads are admitted, because a distant server would otherwise be slow. */
 const readsMax = 256;
-/** A stopping server keeps 1,024 replies for a client that is moving. */
+/** A stopping server keeps a bounded number of replies for a client that is moving: 1,024 in cleat 0.13. */
 const writesMax = 700;
 
 interface Waiter {

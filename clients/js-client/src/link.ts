@@ -19,8 +19,8 @@ const pauseMin = 500;
 const busyFor = 1000;
 const extensionMax = 120_000;
 
-// A stopping server closes the connection, and forwards the replies that it still owes once all of the client's inboxes
-// are subscribed on another server. It waits three seconds for that.
+// A stopping server closes the connection, and forwards the replies that it still owes once the client has subscribed on another
+// server. It waits three seconds for that, and in cleat 0.13 also for the inboxes of feeds.
 const lateReplyWait = 4000;
 const inboxLinger = 1000;
 

@@ -29,6 +29,9 @@ export function eventOf(key: string, { value, revision, expired }: Stored): KeyE
 const backlogMax = 4 << 20;
 const eventBytes = 200;
 
+/** The server does not deliver a value that has expired, or that a stream purge has removed. */
+const withheld = "a value came and went before it was delivered";
+
 const sizeOf = ({ key, value }: KeyEvent): number => eventBytes + key.length + (value?.length ?? 0);
 
 /** Backlog has the events that the program has not read yet. */
@@ -71,6 +74,7 @@ class Backlog {
 /** EventFeed turns deliveries into events, in the order in which they happened. */
 class EventFeed extends Feed {
   #removals: Removal[] = []; // they can overtake the revisions before them
+  readonly #awaited = new Set<number>(); // the revisions that their removal has overtaken
 
   constructor(readonly follower: Follower, resumed: Position | undefined, readonly backlog: Backlog) {
     super(follower.core, resumed);
@@ -90,7 +94,9 @@ class EventFeed extends Feed {
     const initial = !this.resumed && revision <= this.began;
     if (!initial) {
       // The server may report an expiry as a removal directly before its marker.
-      this.#flush(revision, value ? undefined : key);
+      this.#awaited.delete(revision);
+      this.#flush(revision, stored.expired ? key : undefined);
+      if (stored.expired && !backlog.live.has(key) && !key.endsWith(claimSuffix)) throw new Incomplete(withheld);
       this.advance(revision);
       backlog.loaded = true;
     }
@@ -102,7 +108,11 @@ class EventFeed extends Feed {
   }
 
   protected override removed(removals: Removal[]): void {
-    for (const removal of removals) this.#removals.push(removal);
+    const delivered = this.position?.revision ?? this.began;
+    for (const removal of removals.filter(({ subject }) => !subject.endsWith(claimSuffix))) {
+      this.#removals.push(removal);
+      if (removal.seq > delivered) this.#awaited.add(removal.seq);
+    }
   }
 
   protected override settled(): void {
@@ -117,6 +127,7 @@ class EventFeed extends Feed {
     const { backlog } = this;
     const later = this.#removals.findIndex(({ after }) => after >= revision);
     for (const { subject, seq, after, single, purged } of this.#removals.splice(0, later < 0 ? Infinity : later)) {
+      if (this.#awaited.has(seq)) throw new Incomplete(withheld);
       const key = subject.slice(this.core.keyPrefix.length);
       const hasMarker = key === marked && after === revision - 1;
       if (hasMarker || (backlog.live.get(key) ?? Infinity) > seq) continue;

@@ -52,10 +52,30 @@ describe("a watch", { concurrency: true, timeout: 120_000 }, () => {
     await b.put("a", "1");
     assert.deepEqual(await take(watch, 2), ["put a 1", "expire a"]);
     relay.cut();
+    await until(() => watch.error);
+    await until(() => !watch.error);
     await b.put("b", "1");
     await b.delete("b");
     assert.deepEqual(await take(watch, 2), ["put b 1", "delete b"]);
   });
+
+  for (const [name, markers] of [["with", 3600e9], ["without", 0]]) {
+    it(`does not hide a value that expires ${name} a marker during an outage`, async (t) => {
+      const { admin, api } = await fresh(t);
+      const config = { max_msgs_per_subject: 1, max_age: 1e9, allow_msg_ttl: true, subject_delete_marker_ttl: markers };
+      await api(`STREAM.CREATE.KV_${name}`, { name: `KV_${name}`, subjects: [`$KV.${name}.>`], ...config });
+      const [b, relay] = [await admin.bucket(name), await proxy(t)];
+      const watch = await (await (await client(t, "admin", relay.url)).bucket(name)).watch();
+      relay.down = true;
+      relay.cut();
+      await b.put("brief", "1");
+      await sleep(1500);
+      relay.down = false;
+      await until(() => !watch.error);
+      await b.put("end", "1");
+      assert.match((await take(watch, 1))[0], /^(missed|put brief 1)$/);
+    });
+  }
 
   it("merges and repeats nothing across reconnects", async (t) => {
     const { b } = await fresh(t);
