@@ -42,6 +42,8 @@ const policy = `
 	sys/dialname < cluster/peer, broker/leaf;
 	sys/rawio < cluster/peer, server, broker/leaf;
 	sys/rawio < sys/preauth < cluster/peer, server, broker/leaf;
+	sys/bufpool < sys/spool < broker, httpapi;
+	budget < broker, cluster/quota, cluster/forward;
 	sys/bufpool < broker, storage/filelog, cluster/peer, server;
 	cluster/transfer, sys/cpu, sys/disk, sys/uptime < cluster;
 	sys/disk, sys/descriptors < node;
