@@ -241,6 +241,9 @@ func (c *Consumer) Run(t *Turn) (more bool) {
 
 func (c *Consumer) run(t *Turn) (more bool) {
 	c.peeked = false
+	if c.Packed() && !c.cfg.HeadersOnly { // An update has asked for the values.
+		c.source.thaw(t.Reader)
+	}
 	c.source.settle(t.Reader, t.Now)
 	c.resume(t)
 	c.sweep(t)

@@ -21,17 +21,20 @@ import (
 //	 passed   frozen view:     current stream:
 //	          first.cursor     source.cursor
 type first struct {
-	held   storage.Frozen
-	cursor Cursor // reads held, which never changes
-	expiry int64  // when the view is released, in Unix nanoseconds
-	sent   int    // the bytes that were delivered since expiry was set
+	held   storage.Frozen // nil after Consumer.PackListing
+	cursor Cursor         // reads held, which never changes
+	expiry int64          // when the view is released, in Unix nanoseconds
+	sent   int            // the bytes that were delivered since expiry was set
 
 	// overwritten lists, in order, the initial values that a resumed watcher does not find in held any more. One without
 	// a subject is in held's archive.
 	overwritten []storage.Message
+	packed      packedListing // continues overwritten
 }
 
-func (f *first) pending() uint64 { return f.cursor.Pending() + uint64(len(f.overwritten)) }
+func (f *first) pending() uint64 {
+	return f.cursor.Pending() + uint64(len(f.overwritten)) + f.packed.count
+}
 
 func (f *first) position() uint64 {
 	if len(f.overwritten) > 0 {
@@ -43,6 +46,9 @@ func (f *first) position() uint64 {
 func (f *first) advance(seq uint64) {
 	if len(f.overwritten) > 0 && f.overwritten[0].Seq == seq {
 		f.overwritten, f.cursor.next = f.overwritten[1:], max(f.cursor.next, seq+1)
+		if len(f.overwritten) == 0 && f.packed.count > 0 {
+			f.overwritten = f.packed.pop()
+		}
 	} else {
 		f.cursor.Advance(seq)
 	}
@@ -74,7 +80,7 @@ func HoldsFirst(cfg *api.ConsumerConfig) bool {
 }
 
 // HoldsFirstView reports whether the consumer has a frozen view of its initial values.
-func (c *Consumer) HoldsFirstView() bool { return c.source.first != nil }
+func (c *Consumer) HoldsFirstView() bool { return c.source.first != nil && c.source.first.held != nil }
 
 // ExpireFirstView makes the consumer release the view in its next turn, as it does after firstMax.
 func (c *Consumer) ExpireFirstView(now int64) {
@@ -190,10 +196,10 @@ func (s *source) hold(held storage.Frozen, overwritten []storage.Message, now in
 
 // release frees the frozen view.
 func (s *source) release() {
-	if s.first != nil {
+	if s.first != nil && s.first.held != nil {
 		s.first.held.Release()
-		s.first = nil
 	}
+	s.first = nil
 }
 
 // thaw releases the frozen view and continues with the stream as it is now.
@@ -262,7 +268,7 @@ func (s *source) advance(seq uint64) {
 
 // readable returns the error that prevents reading the stream or the frozen view, or nil.
 func (s *source) readable(t *Turn) error {
-	if s.first != nil {
+	if s.first != nil && s.first.held != nil {
 		if err := s.first.held.Err(); err != nil {
 			return err
 		}
