@@ -77,19 +77,28 @@ type throttle struct {
 func (q *WorkQueue) Add(out *Batch, bytes int) (work int64) {
 	work = int64(bytes) + messageOverhead
 	position := q.added.Add(work)
-	if turn := position - max(work, workHoldAbove); turn > q.finished.Load() && out != nil && out.MayBlock && !q.holdStalled.Load() {
+	if turn := position - max(work, q.scaled(workHoldAbove)); turn > q.finished.Load() && out != nil && out.MayBlock && !q.holdStalled.Load() {
 		out.Flush()
 		if !q.await(turn, holdStalledAfter, q.processed) {
 			q.holdStalled.Store(true)
 		}
 	}
-	if q.Account == nil || q.Account.work.Add(work) <= accountWorkMax {
-		position -= workMax
+	if q.Account == nil || q.Account.work.Add(work) <= q.scaled(accountWorkMax) {
+		position -= q.scaled(workMax)
 	}
 	if position > q.finished.Load() && out != nil {
 		out.throttle = throttle{q, position}
 	}
 	return work
+}
+
+// scaled reduces a bound if the server's share for writes is below four times workHoldAbove.
+func (q *WorkQueue) scaled(bound int64) int64 {
+	const full = 4 * workHoldAbove
+	if q.Account == nil || q.Account.broker.Budget.Writes >= full {
+		return bound
+	}
+	return bound * q.Account.broker.Budget.Writes / full
 }
 
 // Finish marks the work that Add returned as finished. processed is false if the message was dropped or timed out.

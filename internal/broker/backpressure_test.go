@@ -70,7 +70,7 @@ func TestStalledReceiverHoldsNoConnection(t *testing.T) {
 
 func TestAccountLimitSpansQueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		flooded, other := new(Account), new(Account)
+		flooded, other := New().Account(GlobalAccount), New().Account(GlobalAccount)
 		var out Batch
 		var work int64
 		queues := make([]WorkQueue, accountWorkMax/workMax*4)

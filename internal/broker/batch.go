@@ -32,6 +32,7 @@ type Batch struct {
 	throttle throttle // see WorkQueue
 
 	escaper *escaper // nil until a client needs it
+	fanOut  fanOut
 
 	lookups uint64 // since the last Flush, which keeps the shared counter off the path of each message
 	broker  *Broker
@@ -124,6 +125,7 @@ func (o *Batch) pop(f *frame) {
 	if len(o.routed) > 0 && o.depth == 1 {
 		o.finishRouting(f.taken)
 	}
+	o.fanOut.reset()
 	f.msg, f.delivery, f.taken = Msg{}, delivery{}, 0
 	o.depth--
 }

@@ -12,11 +12,14 @@
 package broker
 
 import (
+	"hash/maphash"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
+	"github.com/cleatkv/cleat/internal/budget"
+	"github.com/cleatkv/cleat/internal/sys/spool"
 )
 
 // Names of the two accounts that always exist.
@@ -44,10 +47,17 @@ type Broker struct {
 	// that this server reports.
 	Classifier Classifier
 
-	// WaitingMax bounds the output that waits for all connections; see waiting.go. It may be changed only before the first
-	// client connects.
-	WaitingMax int64
-	waiting    atomic.Int64
+	// These follow SetBudget.
+	Budget     budget.Shares
+	WaitingMax int64           // the output that slow clients can hold; see waiting.go
+	Requests   *budget.Counter // of Budget.Requests
+	Uploads    *spool.Uploads  // large payloads pass it before they are published
+
+	waiting   atomic.Int64
+	largest   atomic.Int64 // the largest message so far
+	lastTrial atomic.Int64 // see trialEvery
+	payloads  payloads
+	forwarded atomic.Int64 // the gets of all clients that other servers have yet to answer
 
 	// Granted, if set, is called when a client with grants logs in or is revalidated. It must not block, and must be set
 	// before the first client connects.
@@ -69,12 +79,20 @@ type Broker struct {
 
 // New makes a broker that has the default account and the system account.
 func New() *Broker {
-	b := &Broker{WaitingMax: WaitingMaxDefault}
+	b := new(Broker)
+	b.SetBudget(budget.Divide(0))
+	b.payloads = payloads{waiting: &b.waiting, seed: maphash.MakeSeed(), byHash: make(map[uint64]*sharedData)}
 	b.accounts.Store(&map[string]*Account{})
 	b.sharing.services = make(map[serviceKey]*Sub)
 	b.Account(GlobalAccount)
 	b.SetSystem(SystemAccount)
 	return b
+}
+
+// SetBudget replaces the shares of a server without a memory limit. It must be called before the broker is used.
+func (b *Broker) SetBudget(s budget.Shares) {
+	b.Budget, b.WaitingMax = s, s.Backlogs()
+	b.Requests, b.Uploads = budget.NewCounter(s.Requests), spool.NewUploads(s.Uploads)
 }
 
 // Account returns the named account, which is made if it does not exist yet.

@@ -47,6 +47,9 @@ type Classifier interface {
 	// connections and older servers report none or only a part of it.
 	Classify(m *Msg) Class
 
+	// Refusal returns the status that tells a client to repeat the read that m answers, or nil if m is no such reply.
+	Refusal(m *Msg) []byte
+
 	// DeliverSubject returns the deliver subject of the consumer that a message of ClassInfo describes.
 	DeliverSubject(info []byte) string
 }

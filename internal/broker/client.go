@@ -56,7 +56,9 @@ type Client struct {
 
 	repliesEnded time.Time // when it last ended a subscription to replies; guarded by mu
 
-	replies replies
+	replies   replies
+	deferred  DeferredReplies
+	forwarded forwardedGets
 
 	// These are the reply subjects and deliver subjects that a client with grants has named; see Recipient.
 	requests              inboxes
@@ -99,6 +101,21 @@ func (c *Client) PayloadMax() int {
 		return conn.PayloadMax()
 	}
 	return 0
+}
+
+// Uploading reports whether a large message from the client is waiting for the server, or has made progress within the
+// given time.
+func (c *Client) Uploading(within time.Duration) bool {
+	conn, ok := c.conn.(interface{ Uploading(time.Duration) bool })
+	return ok && conn.Uploading(within)
+}
+
+// UploadOwner returns the name under which a large message to a subject counts against Broker.Uploads: the client's
+// account, and the two tokens that name a bucket.
+func (c *Client) UploadOwner(subj []byte) string {
+	first, rest, _ := strings.Cut(view(subj), ".")
+	second, _, _ := strings.Cut(rest, ".")
+	return c.Account().Name() + " " + first + "." + second
 }
 
 // ID is the number of the connection, unique on this server.
@@ -334,6 +351,9 @@ func (c *Client) deliver(d *delivery, s *Sub) bool {
 		return false
 	}
 	c.noteClass(m.Class)
+	if d.arrived && m.Class == ClassDirect {
+		c.arrived()
+	}
 	hdr, data := m.Header, m.Data
 	if st.traits.Charsets != (Charsets{}) {
 		hdr, data = d.batch.readable(m, st.traits.Charsets)
@@ -344,19 +364,38 @@ func (c *Client) deliver(d *delivery, s *Sub) bool {
 	if r := st.identity.Permissions.Responses(); r != nil && m.Reply != "" {
 		c.replies.note(m.Reply, r)
 	}
-	k := c.beginMessage(d, s, wire.MsgSizeMax(m.Subject, s.sid, m.Reply, hdr, data))
-	if k == nil {
+	if c.broker.Crowded() && st.traits.Headers {
+		if status := c.refusal(m); status != nil {
+			hdr, data = status, nil
+		}
+	}
+	shared, allocated := d.sharedPayload(c.broker, data)
+	size := wire.MsgSizeMax(m.Subject, s.sid, m.Reply, hdr, data)
+	q := c.beginMessage(d, s, size)
+	if q == nil {
+		shared.release()
 		if late := c.late.Load(); late != nil {
 			(*late)(m, d.goesFar())
 			return true
 		}
 		return false
 	}
-	before := len(k.b)
-	k.b = wire.AppendMsg(k.b, m.Subject, s.sid, m.Reply, hdr, data)
+	if shared != nil {
+		head := wire.AppendMsgHead(make([]byte, 0, size-len(data)), m.Subject, s.sid, m.Reply, hdr, len(data))
+		size, allocated = c.out.addShared(q, head, shared), allocated+len(head)
+	} else {
+		k := q.room(size)
+		before := len(k.b)
+		k.b = wire.AppendMsg(k.b, m.Subject, s.sid, m.Reply, hdr, data)
+		size = len(k.b) - before
+		allocated = size
+	}
 	c.out.msgs++
 	c.out.sent += int64(len(hdr) + len(data))
-	c.addedMessage(d, s, len(k.b)-before)
+	if len(data) >= ClaimMin {
+		c.out.relay.held += len(data) * c.out.relay.copies
+	}
+	c.addedMessage(d, s, size, allocated)
 	if last {
 		s.Close()
 	}

@@ -180,15 +180,29 @@ func (c *Client) SendLeaf(b *Batch, subj, reply string, queues []string, hdr, da
 	if r := c.Permissions().Responses(); r != nil && reply != "" {
 		c.replies.note(reply, r)
 	}
-	k := c.out.begin(wire.LeafMsgSizeMax(subj, reply, queues, hdr, data))
-	if k == nil {
+	size := wire.LeafMsgSizeMax(subj, reply, queues, hdr, data)
+	shared, allocated := c.broker.sharedPayload(data)
+	o := &c.out
+	o.mu.Lock()
+	switch {
+	case o.closing:
+		o.mu.Unlock()
+		shared.release()
 		return
+	case shared != nil:
+		head := wire.AppendLeafMsgHead(make([]byte, 0, size-len(data)), subj, reply, queues, hdr, len(data))
+		size, allocated = o.addShared(&o.queue, head, shared), allocated+len(head)
+	default:
+		k := o.queue.room(size)
+		before := len(k.b)
+		k.b = wire.AppendLeafMsg(k.b, subj, reply, queues, hdr, data)
+		size = len(k.b) - before
+		allocated = size
 	}
-	before := len(k.b)
-	k.b = wire.AppendLeafMsg(k.b, subj, reply, queues, hdr, data)
-	c.out.msgs++
-	c.out.sent += int64(len(hdr) + len(data))
-	c.added(len(k.b)-before, b)
+	o.msgs++
+	o.sent += int64(len(hdr) + len(data))
+	o.pace.meter.queued += int64(size)
+	c.grown(size, allocated, b)
 }
 
 // MayAnswer reports whether allow_responses permits the remote to reply on subj, and consumes that permission.

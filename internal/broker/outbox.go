@@ -58,6 +58,12 @@ type outbox struct {
 	msgs  int64
 	sent  int64 // Payload bytes, for the statistics.
 
+	shared int // the part of bytes that is in shared payloads
+	small  int // the bytes of small messages that were queued since the socket became full
+	excess int // see Client.exceeds
+
+	speed  speed
+	relay  relay
 	charge unreadCharge
 	pace   pacer
 }
@@ -65,8 +71,9 @@ type outbox struct {
 // chunk is a piece of output. Small and large ones are pooled; a single message that is larger
 // than those has one of its own.
 type chunk struct {
-	b   []byte
-	off int // What was written already.
+	b      []byte
+	off    int         // What was written already.
+	shared *sharedData // the owner of b, or nil
 }
 
 var (
@@ -85,7 +92,7 @@ func (q *chunks) room(n int) *chunk {
 	}
 	var k *chunk
 	switch {
-	case last < 0 && n <= chunkSmall:
+	case (last < 0 || (*q)[last].shared != nil) && n <= chunkSmall:
 		k = smallChunks.Get().(*chunk)
 	case n <= chunkLarge:
 		k = largeChunks.Get().(*chunk)
@@ -103,7 +110,13 @@ func (q *chunks) pop() *chunk {
 	return k
 }
 
-func release(k *chunk) {
+// release frees a chunk that has left the outbox. o.mu is held.
+func (o *outbox) release(k *chunk) {
+	if k.shared != nil {
+		o.shared -= len(k.b) - k.off
+		k.shared.release()
+		return
+	}
 	k.b, k.off = k.b[:0], 0
 	switch cap(k.b) {
 	case chunkSmall:
@@ -129,11 +142,12 @@ func (o *outbox) begin(n int) *chunk {
 // added unlocks the outbox after n bytes were added to the result of begin.
 func (c *Client) added(n int, b *Batch) {
 	c.out.pace.meter.queued += int64(n)
-	c.grown(n, b)
+	c.grown(n, n, b)
 }
 
 // grown unlocks the outbox after n bytes were added to its queue or to a lane, and puts the client on the batch's list.
-func (c *Client) grown(n int, b *Batch) {
+// allocated is the part of n that takes new memory.
+func (c *Client) grown(n, allocated int, b *Batch) {
 	o := &c.out
 	o.bytes += n
 	if b != nil {
@@ -143,7 +157,7 @@ func (c *Client) grown(n int, b *Batch) {
 			b.clients = append(b.clients, c)
 		}
 	}
-	if o.bytes-min(o.pace.held, o.limit) > o.limit { // The lanes have a limit of their own; see Client.full.
+	if o.bytes-min(o.pace.held, o.limit) > o.limit || c.exceeds(allocated) { // The lanes have a limit of their own; see Client.full.
 		c.drop()
 		c.conn.Abort(true, nil)
 		o.mu.Unlock()
@@ -162,13 +176,14 @@ func (c *Client) drop() {
 	o := &c.out
 	o.closing, o.dead = true, true
 	for _, k := range o.queue {
-		release(k)
+		o.release(k)
 	}
 	clear(o.queue)
 	o.queue = nil
 	for len(o.pace.lanes) > 0 {
 		o.dropLane(o.pace.lanes[0])
 	}
+	c.deferred.interrupt()
 	c.countUnread(0)
 }
 
@@ -190,23 +205,29 @@ func (c *Client) flush(b *Batch) (left int) {
 		n, clear, err := c.conn.Offer(k.b[k.off:])
 		o.mu.Lock()
 		o.bytes -= n
-		c.countUnread(n)
 		k.off += n
+		if k.shared != nil {
+			o.shared -= n
+		}
+		c.countUnread(n)
 		if err != nil {
 			o.busy = false
+			o.release(k)
 			c.fail(err)
 			return 0
 		}
 		if o.dead {
+			o.release(k)
 			break
 		}
 		if k.off < len(k.b) || !clear {
 			o.held, o.blocked = k, true // Still busy: the writer takes over.
 			c.countWaiting()
+			c.beginSample()
 			c.conn.StartWriter()
 			return o.bytes - o.pace.held
 		}
-		release(k)
+		o.release(k)
 	}
 	o.busy = false
 	if o.closing && !o.dead {
@@ -238,8 +259,9 @@ func (c *Client) Drain(write func(p []byte) error) {
 		last, err := c.writeWithProgress(rest, write)
 		o.mu.Lock()
 		o.bytes -= len(rest)
+		o.release(k)
 		c.countUnread(last)
-		release(k)
+		c.sample(true)
 		k = nil
 		if err != nil {
 			c.fail(err)
@@ -249,7 +271,10 @@ func (c *Client) Drain(write func(p []byte) error) {
 			k = o.queue.pop()
 		}
 	}
-	o.busy, o.blocked = false, false
+	if k != nil {
+		o.release(k)
+	}
+	o.busy, o.blocked, o.small = false, false, 0
 	c.countWaiting()
 	if o.closing && !o.dead {
 		c.conn.Flushed()

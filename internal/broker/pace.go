@@ -106,9 +106,9 @@ func (h *lanes) Pop() any {
 // would not bound it.
 func (p *pacer) paces(m *Msg, s *Sub) bool { return m.Class.paced() && p.conn != nil && s.queue == "" }
 
-// beginMessage locks the outbox to add a message of about n bytes, and returns the chunk for it. It returns nil, without
+// beginMessage locks the outbox to add a message of about n bytes, and returns the queue for it. It returns nil, without
 // the lock, if the message is dropped. Otherwise the caller must call addedMessage.
-func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunk {
+func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunks {
 	o, p, m := &c.out, &c.out.pace, d.msg
 	if m.Class == ClassInfo {
 		c.precedeInfo(m.Data)
@@ -132,13 +132,14 @@ func (c *Client) beginMessage(d *delivery, s *Sub, n int) *chunk {
 		if listing && !paced && n > 4*p.meter.window {
 			o.finishListings()
 		}
-		return o.queue.room(n)
+		return &o.queue
 	}
-	return s.lane.chunks.room(n)
+	return &s.lane.chunks
 }
 
 // addedMessage unlocks the outbox after a message of n bytes was added to the result of beginMessage.
-func (c *Client) addedMessage(d *delivery, s *Sub, n int) {
+// See grown for allocated.
+func (c *Client) addedMessage(d *delivery, s *Sub, n, allocated int) {
 	p, m := &c.out.pace, d.msg
 	switch {
 	case s.lane != nil:
@@ -149,11 +150,14 @@ func (c *Client) addedMessage(d *delivery, s *Sub, n int) {
 	default:
 		p.meter.queued += int64(n)
 		s.end = p.meter.queued
+		if c.out.blocked && n < ClaimMin {
+			c.out.small += n
+		}
 	}
 	if s.listing || m.Class.lists() && p.paces(m, s) {
 		p.listings.add(s, m.Class)
 	}
-	c.grown(n, d.batch)
+	c.grown(n, allocated, d.batch)
 }
 
 // addedToLane records a message of n bytes at the end of a lane. c.out.mu is held.
@@ -281,12 +285,21 @@ func (c *Client) serveLanes() (moved bool) {
 
 // advance moves the oldest message of a lane to the queue. o.mu is held.
 func (o *outbox) advance(l *lane) {
-	p, n, from := &o.pace, int(l.sizes[0]), l.chunks[0]
-	to := o.queue.room(n)
-	to.b = append(to.b, from.b[from.off:from.off+n]...)
-	from.off += n
-	if from.off == len(from.b) {
-		release(l.chunks.pop())
+	p, n := &o.pace, int(l.sizes[0])
+	for left := n; left > 0; { // A message with a shared payload has two chunks.
+		from := l.chunks[0]
+		part := min(left, len(from.b)-from.off)
+		left -= part
+		if whole := part == len(from.b); whole && (part >= sharedMin || left > 0) {
+			o.queue = append(o.queue, l.chunks.pop())
+			continue
+		}
+		to := o.queue.room(part)
+		to.b = append(to.b, from.b[from.off:from.off+part]...)
+		from.off += part
+		if from.off == len(from.b) {
+			o.release(l.chunks.pop())
+		}
 	}
 	l.sizes, l.bytes = l.sizes[1:], l.bytes-n
 	p.held -= n
@@ -340,7 +353,7 @@ func (o *outbox) emptyLanes() {
 // dropLane discards the messages of a lane. o.mu is held.
 func (o *outbox) dropLane(l *lane) {
 	for _, k := range l.chunks {
-		release(k)
+		o.release(k)
 	}
 	o.bytes -= l.bytes
 	o.pace.held -= l.bytes

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -23,6 +24,7 @@ type slowSocket struct {
 	free     time.Time // when the buffer will be empty
 	stuck    int       // the bytes in the buffer if rate is 0
 	arrivals []arrival
+	head     []byte // of a message whose shared payload follows
 	slow     bool
 	flushed  bool
 }
@@ -39,11 +41,16 @@ func (s *slowSocket) Offer(p []byte) (int, bool, error) {
 		s.stuck += len(p)
 		return len(p), true, nil
 	}
-	for rest := p; len(rest) > 0; { // A chunk holds whole messages.
+	rest := append(s.head, p...)
+	for s.head = nil; len(rest) > 0; {
 		line, _, _ := strings.Cut(view(rest), "\r\n")
 		a, size := arrival{text: strings.Clone(line)}, len(line)+2
 		if f := strings.Fields(line); strings.HasSuffix(f[0], "MSG") {
 			n, _ := strconv.Atoi(f[len(f)-1])
+			if size+n > len(rest) {
+				s.head = rest
+				break
+			}
 			a.sid, a.text = strings.Clone(f[2]), strings.TrimRight(string(rest[size:size+min(n, 16)]), "\x00")
 			size += n + 2
 		}
@@ -131,9 +138,17 @@ func deliverValues(a *Account, sid string, n, size int) { deliverAs(a, ClassWatc
 func deliverAs(a *Account, class Class, sid string, n, size int) {
 	var out Batch
 	for i := range n {
-		a.DeliverAs(&out, class, "_INBOX."+sid, "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, payload(strconv.Itoa(i), size))
+		a.DeliverAs(&out, class, "_INBOX."+sid, "", "$KV.b.k", "$JS.ACK.KV_b.w.1", nil, distinct(payload(strconv.Itoa(i), size)))
 	}
 	out.Flush()
+}
+
+// distinct makes a large payload differ from all others, so that it is not shared.
+func distinct(data []byte) []byte {
+	if len(data) >= sharedMin {
+		binary.LittleEndian.PutUint64(data[len(data)-8:], rand.Uint64())
+	}
+	return data
 }
 
 func roomOf(a *Account, to string, ahead int) int {
@@ -145,6 +160,7 @@ func roomOf(a *Account, to string, ahead int) int {
 type plainClassifier struct{}
 
 func (plainClassifier) Classify(m *Msg) Class             { return m.Class }
+func (plainClassifier) Refusal(*Msg) []byte               { return nil }
 func (plainClassifier) DeliverSubject(info []byte) string { return string(info) }
 
 func TestPacingKeepsTheLinkBusyAndLetsPongsPass(t *testing.T) {
@@ -445,7 +461,8 @@ func (r route) Forward(_ *Account, to string, m *Msg, plain bool, queues []strin
 
 type crowdedRoute struct{ route }
 
-func (crowdedRoute) Crowded() bool { return true }
+func (crowdedRoute) Crowded() bool              { return true }
+func (crowdedRoute) Deferred() *DeferredReplies { return new(DeferredReplies) }
 
 func TestWatcherWaitsForACrowdedRoute(t *testing.T) {
 	a := New().Account(GlobalAccount)

@@ -29,6 +29,9 @@ const (
 type CrowdedRemote interface {
 	// Crowded reports whether watchers must wait, so that none of their messages is dropped. It must not block.
 	Crowded() bool
+
+	// Deferred returns the list of the replies that wait until it is not crowded.
+	Deferred() *DeferredReplies
 }
 
 // Room returns how many bytes a watcher may deliver to a subject or Address now. If that is 0, it must ask again later.
@@ -47,8 +50,8 @@ func (a *Account) Room(to string, ahead int) (room int, paused bool) {
 			s = s.shadowOf
 		}
 		remote = remote || s.remote != nil
-		if s.client != nil {
-			room = min(room, s.client.room(s, ahead))
+		if c := s.recipient(); c != nil {
+			room = min(room, c.room(s, ahead))
 		} else if route, ok := s.remote.(CrowdedRemote); ok && !s.broad() && route.Crowded() {
 			room = 0
 		}
@@ -84,10 +87,14 @@ func (c *Client) room(s *Sub, ahead int) int {
 	p := &c.out.pace
 	switch refill := min(max(2*p.meter.window, refillMin), windowMax); {
 	case c.broker.Crowded() && !s.broad():
-		if !c.lags(s) && !c.full(p.held/3*2) {
+		switch {
+		case c.lags(s) || c.full(p.held/3*2):
+		case c.broker.waiting.Load() > c.broker.WaitingMax/2*3 && !c.takesQuickly(crowdedTurn):
+			return scarceTurn
+		default:
 			return crowdedTurn
 		}
-	case p.held < max(refill, ahead) && !c.full(p.held), s.broad():
+	case p.held < max(refill, ahead) && !c.full(p.held), s.broad(), c.leaf:
 		return math.MaxInt
 	case s.lane == nil && !c.full(p.held/3*2): // Other watchers must not delay a quiet one.
 		return shareBytes

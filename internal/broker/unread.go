@@ -62,7 +62,7 @@ type unreadCharge struct {
 // countUnread updates the server's bound and the account's budget after the outbox has changed. written is the number of
 // bytes that the socket has just accepted. c.out.mu is held.
 func (c *Client) countUnread(written int) {
-	if o := &c.out; o.pace.held|o.counted != 0 || o.blocked {
+	if o := &c.out; o.pace.held|o.counted|o.relay.held != 0 || o.blocked {
 		c.countWaiting()
 	}
 	if c.out.bytes > unreadFree || c.out.charge.bytes > 0 {

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"github.com/cleatkv/cleat/internal/cluster/host"
-	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
@@ -12,15 +11,6 @@ const (
 	streamIntakeMax = 256 << 20 // more than one stream can hold, so it limits only a flood of several streams
 	metaIntakeMax   = 16 << 20  // a quarter of the meta group's queue
 )
-
-// serverIntake returns the bound on the same commands of all accounts together, or nil without a memory limit. It leaves
-// room for what the flow control of several servers lets through to one stream.
-func serverIntake(h quota.Heap) *replica.Budget {
-	if h.Limit == 0 {
-		return nil
-	}
-	return &replica.Budget{Limit: max(h.Limit/4, 48<<20)}
-}
 
 // account is the cluster's part of a tenant.Account, and is released with it.
 type account struct {
@@ -36,7 +26,7 @@ type accounts struct {
 }
 
 func newAccounts(tenants *tenant.Registry, shards *host.Shards, proposeMeta func([]byte, Waiter)) *accounts {
-	server := serverIntake(quota.ReadHeap())
+	server := &replica.Budget{Limit: tenants.Budget.Writes}
 	return &accounts{tenants, tenant.Slot[*account]{
 		New: func(t *tenant.Account) *account {
 			return &account{

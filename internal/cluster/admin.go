@@ -242,7 +242,7 @@ func (c *Cluster) FindStream(account, name string, done func(*Stream, error)) {
 // ServeRequests lets API requests pass between this server and the others. It must be called before Start.
 func (c *Cluster) ServeRequests(serve forward.Handler) *forward.Requests {
 	r := forward.NewRequests(c.router, serve)
-	r.Log = c.opts.Logger
+	r.Log, r.Memory = c.opts.Logger, c.accounts.tenants.Requests
 	c.WatchPeers(func(uint64, string, bool) { r.Kick() })
 	return r
 }

@@ -254,7 +254,15 @@ func (s *Stream) publishPaced(account *quota.Account, p *stream.Proposal, w Wait
 	own := *p // The caller reuses its buffers.
 	own.Encoded, own.Subject = bytes.Clone(p.Encoded), strings.Clone(p.Subject)
 	own.Header, own.Data = bytes.Clone(p.Header), bytes.Clone(p.Data)
-	if !account.Hold(write, own.Len(), func(pass quota.Pass) { s.publishWith(pass, &own, w) }) {
+	intake, size := &s.tenant.streams, own.Len()
+	fits := intake.Fits(0, size)
+	intake.Add(size)
+	release := func(pass quota.Pass) {
+		intake.Add(-size)
+		s.publishWith(pass, &own, w)
+	}
+	if !fits || !account.Hold(write, size, release) {
+		intake.Add(-size)
 		w.Done(nil, ErrOverloaded)
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/budget"
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/cluster/sweep"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -28,6 +28,7 @@ import (
 // stores owns the places where this server's replicas keep their states. Once the server runs, only the reconciler's goroutine uses it.
 type stores struct {
 	host   *host.Host
+	budget budget.Shares
 	byKind map[storeKind]storage.Store // nil until they are opened
 	rocks  atomic.Pointer[lsm.Store]   // byKind[storeRocks], for any goroutine
 	sweeps *sweep.Queue
@@ -139,10 +140,10 @@ func (st *stores) replicas(kind storeKind, more ...string) (all []storedReplica,
 }
 
 func (st *stores) openRocks() (*lsm.Store, error) {
-	heap := quota.ReadHeap()
+	shares := st.budget.OrUnlimited()
 	return lsm.OpenStore(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.RocksDir), lsm.WithReport(st.host.Warn), lsm.WithFatal(st.host.DiskFailed),
 		lsm.WithBeforeDurable(st.sweeps.Save), lsm.WithDropped(st.sweeps.NoteRemoval),
-		lsm.WithCache(heap.CacheBytes(lsm.CacheBytes, 20)), lsm.WithMemTable(uint64(heap.CacheBytes(lsm.MemTableBytes, 4))))
+		lsm.WithCache(shares.Pebble), lsm.WithMemTable(uint64(shares.MemTable())))
 }
 
 // onlyInRocks reports whether the database has the only replica of a stream. Then a person has to see what can be saved.

@@ -23,6 +23,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/sys/spool"
 )
 
 // inboxHeader is the HTTP header that sets a custom inbox prefix, for a user who may not subscribe to _INBOX.
@@ -42,6 +43,7 @@ type Handler struct {
 	AllowedOrigins []string
 	Timeout        time.Duration   // for each request to the server
 	Stopping       context.Context // ends the watches
+	Uploads        *spool.Uploads  // required if Dial returns a Conn
 }
 
 // call is one request with its connection.
@@ -54,6 +56,7 @@ type call struct {
 	key    string // or the id of a lease
 	js     jetstream.JetStream
 	bucket *natskv.Bucket // nil for the list of buckets
+	upload spool.Payload  // a large body
 
 	deny atomic.Pointer[context.CancelCauseFunc] // receives a permission violation; see attempt
 }
@@ -91,6 +94,7 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	defer c.upload.Release()
 	defer js.Conn().Close()
 	c.js = js
 	if bucket != "" {

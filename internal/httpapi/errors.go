@@ -102,5 +102,9 @@ func writeError(w http.ResponseWriter, err error) {
 func writeJSON(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
+	if p, ok := body.(valuePage); ok {
+		p.writeJSON(pieceWriter{w})
+		return
+	}
 	_ = json.NewEncoder(pieceWriter{w}).Encode(body) // An error means that the client has disconnected.
 }

@@ -3,7 +3,6 @@ package httpapi
 import (
 	"context"
 	"errors"
-	"io"
 	"math"
 	"net/http"
 	"strconv"
@@ -13,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/sys/spool"
 )
 
 func (c *call) setETag(revision uint64) {
@@ -71,9 +71,11 @@ func (c *call) readBody(what, bound string, limit int64) ([]byte, error) {
 	if encoding := c.r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" || c.r.Header.Get("Content-Range") != "" {
 		return nil, failf(http.StatusBadRequest, "Content-Encoding and Content-Range are not supported: send the whole value as it is")
 	}
-	body, err := io.ReadAll(&pieceReader{body: http.MaxBytesReader(c.w, c.r.Body, limit), w: c.w})
+	body, err := c.receive(limit)
 	if errors.As(err, new(*http.MaxBytesError)) {
 		return nil, failf(http.StatusRequestEntityTooLarge, "%s exceeds %s of %d bytes", what, bound, limit)
+	} else if spool.OfDisk(err) {
+		return nil, failf(http.StatusServiceUnavailable, "cannot buffer %s: %v", what, err)
 	} else if err != nil {
 		return nil, failf(http.StatusBadRequest, "cannot read %s: %v", what, err)
 	}

@@ -1,8 +1,12 @@
 package httpapi
 
 import (
+	"bufio"
 	"cmp"
 	"context"
+	"encoding/json"
+	"fmt"
+	"io"
 	"net/http"
 	"strconv"
 	"time"
@@ -22,16 +26,16 @@ type keyRecord struct {
 	Revision uint64 `json:"revision"`
 }
 
-// listedKey is a key in a page. Only a listing with values has the other fields.
-type listedKey struct {
+// valueRecord is a key in a listing with values.
+type valueRecord struct {
 	keyRecord
 	Created  time.Time `json:"created,omitzero"`
-	Encoding string    `json:"encoding,omitempty"`
-	Value    *string   `json:"value,omitempty"`
+	Encoding string    `json:"encoding"`
+	Value    string    `json:"value"` // empty; see writeWithValue
 }
 
 type page struct {
-	Keys []listedKey `json:"keys"`
+	Keys []keyRecord `json:"keys"`
 	Next string      `json:"next,omitempty"` // the after parameter of the next page
 }
 
@@ -67,18 +71,44 @@ func (c *call) list() error {
 	if err != nil {
 		return err
 	}
-	p := page{Keys: make([]listedKey, len(keys))}
-	for i, k := range keys {
-		p.Keys[i].keyRecord = keyRecord{k.Key, k.Revision}
-		if values {
-			e := newEvent(&natskv.Entry{Revision: k.Revision, Created: k.Created, Value: k.Value})
-			p.Keys[i].Created, p.Keys[i].Encoding, p.Keys[i].Value = e.Created, e.Encoding, &e.Value
-		}
-	}
+	next := ""
 	if more {
-		p.Next = keys[len(keys)-1].Key
+		next = keys[len(keys)-1].Key
+	}
+	if values {
+		return c.writeListing(valuePage{keys, next})
+	}
+	p := page{Keys: make([]keyRecord, len(keys)), Next: next}
+	for i, k := range keys {
+		p.Keys[i] = keyRecord{k.Key, k.Revision}
 	}
 	return c.writeListing(p)
+}
+
+// valuePage is a page whose keys are valueRecords.
+type valuePage struct {
+	keys []api.RangeKey
+	next string
+}
+
+// writeJSON keeps no encoded copy of the values in memory.
+func (p valuePage) writeJSON(to io.Writer) {
+	w := bufio.NewWriterSize(to, pieceBytes/2)
+	_, _ = w.WriteString(`{"keys":[`)
+	for i, k := range p.keys {
+		if i > 0 {
+			_ = w.WriteByte(',')
+		}
+		record := valueRecord{keyRecord: keyRecord{k.Key, k.Revision}, Created: k.Created.UTC(), Encoding: encodingOf(k.Value)}
+		writeWithValue(w, record, record.Encoding, k.Value)
+	}
+	_ = w.WriteByte(']')
+	if p.next != "" {
+		next, _ := json.Marshal(p.next) // A string always encodes.
+		_, _ = fmt.Fprintf(w, `,"next":%s`, next)
+	}
+	_, _ = w.WriteString("}\n")
+	_ = w.Flush() // An error means that the client has disconnected.
 }
 
 type bucketRecord struct {

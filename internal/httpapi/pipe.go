@@ -61,12 +61,14 @@ func pace(nc *nats.Conn, w *natskv.Watcher) {
 }
 
 func (p *pipe) Write(data []byte) (int, error) {
-	select {
-	case p.queue <- slices.Clone(data):
-		return len(data), nil
-	case <-p.closed:
-		return 0, net.ErrClosed
+	for piece := range slices.Chunk(data, pieceBytes) { // The queue must not hold another copy of a large value.
+		select {
+		case p.queue <- slices.Clone(piece):
+		case <-p.closed:
+			return 0, net.ErrClosed
+		}
 	}
+	return len(data), nil
 }
 
 func (p *pipe) Close() error {

@@ -36,14 +36,15 @@ type pieceReader struct {
 	body  io.Reader
 	w     http.ResponseWriter
 	bytes int // since the last renewal
+	ended bool
 }
 
 func (p *pieceReader) Read(data []byte) (int, error) {
-	n, err := p.body.Read(data)
-	p.bytes += n
-	if p.bytes >= pieceBytes && err == nil { // After the end of the body, a deadline would cancel the request.
+	if p.bytes >= pieceBytes && !p.ended { // After the end of the body, a deadline would cancel the request.
 		p.bytes = 0
-		_ = http.NewResponseController(p.w).SetReadDeadline(time.Now().Add(pieceTimeout)) // If this fails, so does the next read.
+		_ = http.NewResponseController(p.w).SetReadDeadline(time.Now().Add(pieceTimeout)) // If this fails, so does the read.
 	}
+	n, err := p.body.Read(data)
+	p.bytes, p.ended = p.bytes+n, err != nil
 	return n, err
 }

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/tenant"
+	"github.com/cleatkv/cleat/internal/budget"
 )
 
 // repeated returns the elements of a JSON array, which are the format with the numbers from 0 to n-1.
@@ -37,7 +37,7 @@ func TestUpdateChangesOnlyTheAffectedSubscriptions(t *testing.T) {
 func TestWaitingPullsStayWithinTheAccountsShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startServer(t, nil)
-		const others = tenant.PullBytesMax - 100<<10 // held by the account's other consumers
+		others := budget.Divide(0).Pulls/2 - 100<<10 // held by the account's other consumers
 		pool := &s.service.tenants.Get("$G").PullBytes
 		pool.Add(others)
 		s.create(`{"name":"E"}`)

@@ -44,6 +44,7 @@ func New(o Options) *Service {
 
 		conflictLogs: rate.NewLimiter(1, 20),
 	}
+	s.tenants.SetBudget(o.Broker.Budget, o.Broker.Requests)
 	s.advisories = &advisory.Publisher{Broker: o.Broker, Log: s.log}
 	s.delivery = delivery.New(delivery.Options{
 		Logger: s.log, Advisories: s.advisories, Domain: o.Domain, Consumers: o.Limits.MaxConsumers, WallClock: o.WallClock,

@@ -20,9 +20,6 @@ const (
 	// restoringBytesMax bounds the smaller ones that are in flight.
 	restoreLargeFrom = 1 << 20
 
-	// restoreMessageMax is the largest reservation. Two fit in an account's share, and then one more for another account.
-	restoreMessageMax = tenant.RestoreMessagesMax / 2
-
 	// restoreConsumersMin is the memory for consumers that an account with a small quota may use. It covers the
 	// consumers and unacknowledged deliveries that fit in the smallest auxiliary allowance.
 	restoreConsumersMin = 128 << 20
@@ -65,7 +62,7 @@ func (b *restoreBudget) ReserveMessage(seq uint64, size int) (release func(), er
 	if size < restoreLargeFrom {
 		return func() {}, nil
 	}
-	n := min(int64(size), restoreMessageMax)
+	n := min(int64(size), b.tenant.Server.RestoreMessageMax())
 	if err := b.awaitMemory(n); err != nil {
 		return nil, err
 	}

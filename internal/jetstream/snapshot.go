@@ -283,6 +283,11 @@ func (w *chunks) send(withReply bool) error {
 	if err := w.room(len(w.buf)); err != nil {
 		return err
 	}
+	claim := broker.Claim{Kind: broker.ClaimDelivery}
+	defer claim.Release()
+	if err := awaitClaim(w.ctx, &claim, w.account, w.to, w.buf); err != nil {
+		return err
+	}
 	reply, class, content := "", broker.ClassDirect, broker.ContentOther
 	w.index++
 	if withReply {

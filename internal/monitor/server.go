@@ -152,7 +152,9 @@ func (m *Monitor) ServeTLS(l net.Listener, secure func(net.Listener) net.Listene
 }
 
 func (m *Monitor) serve(l net.Listener, wrap func(net.Listener) net.Listener) {
-	m.http = preauth.NewHTTPServer(preauth.HTTPOptions{Port: "monitoring", Handler: m.mux, Logger: m.log, Wrap: wrap})
+	m.http = preauth.NewHTTPServer(preauth.HTTPOptions{
+		Port: "monitoring", Limits: preauth.Monitoring.Within(m.src.Budget.OrUnlimited().Logins), Handler: m.mux, Logger: m.log, Wrap: wrap,
+	})
 	go func() {
 		defer close(m.done)
 		if err := m.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {

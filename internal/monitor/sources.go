@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/jwt/v2"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/budget"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/config"
@@ -18,6 +19,7 @@ type Sources struct {
 	ServerID   string
 	ServerName string
 	Start      time.Time
+	Budget     budget.Shares         // zero: those of a server without a memory limit
 	Config     func() *config.Config // the present one, after reloads
 	Loaded     func() time.Time      // when it was read
 

@@ -62,7 +62,7 @@ func (n *node) startMonitor() error {
 func (n *node) sources() monitor.Sources {
 	cfg := n.cfg.Load
 	src := monitor.Sources{
-		ServerID: n.front.ID(), ServerName: n.front.Name(), Start: n.start,
+		ServerID: n.front.ID(), ServerName: n.front.Name(), Start: n.start, Budget: n.broker.Budget,
 		Config: n.reportedConfig, Loaded: func() time.Time { return *n.loaded.Load() },
 		Clients:  clientStats{n.front, cfg, n},
 		Accounts: accountStats{n.broker, n.front, cfg, n.accounts.signed, n.leaf},

@@ -36,10 +36,10 @@ func (n *node) startHTTPAPI() error {
 	}
 	stopping, stop := context.WithCancel(context.Background())
 	scheme, options := "http", preauth.HTTPOptions{
-		Port: "HTTP API", Limits: preauth.Clients, Logger: n.log.Logger, IdleTimeout: time.Minute,
+		Port: "HTTP API", Limits: preauth.Clients.Within(n.broker.Budget.Logins), Logger: n.log.Logger, IdleTimeout: time.Minute,
 		Handler: &httpapi.Handler{
 			Dial: n.dialInProcess, AuthDemanded: n.front.AuthDemanded, Operator: func() bool { return n.cfg.Load().Operator != nil },
-			AllowedOrigins: o.AllowedOrigins, Timeout: httpTimeout, Stopping: stopping,
+			AllowedOrigins: o.AllowedOrigins, Timeout: httpTimeout, Stopping: stopping, Uploads: n.broker.Uploads,
 		},
 	}
 	if c.TLS != nil {
@@ -70,10 +70,11 @@ func (n *node) dialInProcess(r *http.Request) (net.Conn, error) {
 	if r.TLS != nil {
 		conn = encrypted{conn, *r.TLS}
 	}
-	if err := n.front.ServeInProcess(conn, r.TLS); err != nil {
+	served, err := n.front.ServeInProcess(conn, r.TLS, httpapi.ReplyCopies)
+	if err != nil {
 		return nil, err
 	}
-	return client, nil
+	return &httpapi.Conn{Conn: client, Memory: served}, nil
 }
 
 // relayed is an in-process connection that represents a remote HTTP client.

@@ -4,7 +4,23 @@ import (
 	"io/fs"
 	"strconv"
 	"strings"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
+
+// offerDisk lets uploads and transactions that exceed their shares of memory use the data directory. A simulated server
+// has none on the real disk.
+func (n *node) offerDisk() {
+	if n.world.FS != nil {
+		return
+	}
+	n.broker.Uploads.Disk.UseDir(n.data.path, func() int64 {
+		usage, _ := durable.Usage(vfs.Default, n.data.path) // A file system of unknown size, such as ramfs, offers nothing.
+		return int64(usage.AvailBytes)
+	})
+}
 
 // memoryBytes is the memory that this process may use: that of the machine, or of its control group
 // if that is less; 0 if it is not known.

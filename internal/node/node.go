@@ -28,6 +28,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -39,6 +40,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth/callout"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/routes"
+	"github.com/cleatkv/cleat/internal/budget"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
@@ -243,7 +245,7 @@ func (n *node) makeFront() error {
 	n.broker = broker.New()
 	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain, Users: n.lookUpUser, Forwards: n.forwardsAPI, Stores: n.stores, Copies: copiers{n}}
 	n.broker.Classifier = delivery.Classifier{}
-	n.broker.WaitingMax = waitingMax()
+	n.broker.SetBudget(budget.Divide(debug.SetMemoryLimit(-1)))
 	n.broker.Granted = n.reviews.login
 	n.broker.Logger = n.log.Logger
 	if c.SystemAccount != "" {

@@ -53,6 +53,7 @@ func (n *node) makeStreams() error {
 			return err
 		}
 		o.FS, o.Dir = n.data.fs, n.data.path
+		n.offerDisk()
 		n.streams = jetstream.New(n.streamOptions(c))
 		n.accounts.streams = n.streams
 		o.Hooks, o.Republish, o.Tenants = n.streams, n.streams.Republish, n.streams.Tenants()

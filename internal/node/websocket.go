@@ -33,7 +33,7 @@ func (n *node) startWebSocket() error {
 	n.front.SetWebSocketAddr(l.Addr().(*net.TCPAddr))
 	ctx, cancel := context.WithCancel(context.Background())
 	scheme, options := "ws", preauth.HTTPOptions{
-		Port: "WebSocket", Limits: preauth.Clients, Handler: openTo(ctx, &w, n.front, n.log.Logger), Logger: n.log.Logger,
+		Port: "WebSocket", Limits: preauth.Clients.Within(n.broker.Budget.Logins), Handler: openTo(ctx, &w, n.front, n.log.Logger), Logger: n.log.Logger,
 		HeaderTimeout: w.HandshakeTimeout, IdleTimeout: w.HandshakeTimeout,
 	}
 	if w.TLS != nil {

@@ -31,7 +31,13 @@ func (b *Budget) Fits(queued, size int) bool {
 		return true
 	}
 	used := b.used.Load() + int64(size)
-	return used <= b.Limit && (used <= budgetMin || b.Server.Fits(queued-size, size))
+	return used <= b.Limit && (used <= budgetMin || b.Server.fitsServer(size))
+}
+
+// fitsServer admits one command that is larger than half of the budget, so that a small memory limit rules out no value
+// or transaction.
+func (b *Budget) fitsServer(size int) bool {
+	return b == nil || b.used.Load()+min(int64(size), b.Limit/2) <= b.Limit
 }
 
 // Add charges bytes, or releases them if negative.

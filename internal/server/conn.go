@@ -34,6 +34,7 @@ type conn struct {
 
 	// Of the reader goroutine alone.
 	in      input
+	upload  upload
 	session *auth.Session
 	batch   broker.Batch
 	connect wire.ConnectOptions
@@ -48,6 +49,7 @@ type conn struct {
 	timers     timers
 	refusals   refusals
 	inTurn     atomic.Bool  // The reader is not reading, as under backpressure, so it would not see a PONG.
+	uploading  atomic.Bool  // from the start of an upload until it is processed
 	pingLimit  atomic.Int64 // see LimitPingInterval
 	ownPayload atomic.Int64 // The user's bound on the payload; 0: none.
 
@@ -113,27 +115,39 @@ func (c *conn) serve() {
 	if c.in.n > 0 { // Greeting may have read something.
 		want, _, ok = c.turn()
 	}
-	if !ok || c.ending.Load() {
-		return
+	var err error
+	for err == nil && !c.ending.Load() {
+		switch {
+		case c.upload.size > 0:
+			err = c.receiveUpload()
+			if err == nil {
+				want, _, ok = c.turn()
+			}
+		case ok:
+			ok, err = false, c.sock.listen(&c.in, want, c.turn)
+		default:
+			return
+		}
 	}
-	if err := c.sock.listen(&c.in, want, c.turn); err != nil {
+	if err != nil {
 		c.readFailed(err)
 	}
 }
 
-// turn runs what was read. See socket.listen.
+// turn runs what was read. See socket.listen. It also ends listen if an upload begins.
 func (c *conn) turn() (want int, owed, ok bool) {
 	c.inTurn.Store(true)
 	defer c.inTurn.Store(false)
 	c.opts, c.owes = c.srv.options(), false
 	want, ok = c.parse()
+	c.endUpload()
 	c.batch.Flush()
 	c.account()
 	if !ok {
 		return 0, false, false
 	}
 	c.stall()
-	return want, c.owes, !c.ending.Load()
+	return want, c.owes, !c.ending.Load() && c.upload.size == 0
 }
 
 // parse runs the complete operations of the input and returns how many bytes the next one needs.
@@ -160,6 +174,7 @@ func (c *conn) parse() (want int, ok bool) {
 			return 0, false
 		}
 		if n == 0 {
+			c.noteUpload(&op, need, c.in.n-done)
 			c.in.consumed(done)
 			return need, true
 		}
@@ -170,6 +185,14 @@ func (c *conn) parse() (want int, ok bool) {
 			return 0, false
 		}
 		done += n
+		if len(op.Reply) > 0 && c.client.Backlogged() {
+			if done == c.in.n { // An upload must not keep its memory meanwhile.
+				c.in.consumed(done)
+				c.endUpload()
+				done = 0
+			}
+			c.awaitReading()
+		}
 	}
 	c.in.consumed(done)
 	return 1, true
@@ -196,6 +219,20 @@ func (c *conn) stall() {
 	if c.batch.Backlog() > c.opts.PendingMax/4*3 {
 		c.stats.stalls.Add(1)
 		time.Sleep(stallPause)
+	}
+}
+
+// awaitReading waits while the client has not read the replies to its earlier requests, and the server lacks the memory
+// for more. A client that reads nothing is closed by the write deadline.
+func (c *conn) awaitReading() {
+	c.batch.Flush()
+	c.stats.stalls.Add(1)
+	for began := time.Now(); c.client.Backlogged() && !c.ending.Load(); {
+		select {
+		case <-time.After(broker.ClaimPoll(time.Since(began))):
+		case <-c.drained:
+			return
+		}
 	}
 }
 
@@ -291,6 +328,9 @@ func (c *conn) Unsent() int {
 	}
 	return rawio.Unsent(c.sock.nc)
 }
+
+// SendRoom returns how many bytes the client's socket would take now. That of an HTTP request is the HTTP connection's.
+func (c *conn) SendRoom() int { return rawio.SendRoom(c.ticket.Socket()) }
 
 // WriteDeadline implements broker.PacedConn.
 func (c *conn) WriteDeadline() time.Duration { return c.srv.options().WriteDeadline }

@@ -51,7 +51,7 @@ func TestSlowServerClosesAPipeImmediately(t *testing.T) {
 	s.SetPeerURLs([]string{"127.0.0.1:1"})
 	near, far := net.Pipe()
 	defer near.Close()
-	if err := s.ServeInProcess(far, nil); err != nil {
+	if _, err := s.ServeInProcess(far, nil, 1); err != nil {
 		t.Fatal(err)
 	}
 	p := &peer{t: t, nc: near, r: bufio.NewReader(near)}

@@ -28,7 +28,7 @@ func FramedOf(nc net.Conn) *Framed {
 
 // offer implements broker.Conn.Offer.
 func (f *Framed) offer(p []byte) (n int, clear bool, err error) {
-	if len(p) > writePiece || f.CostlyFrom > 0 && len(p) >= f.CostlyFrom || !f.Socket.Empty() {
+	if len(p) > encodePiece || f.CostlyFrom > 0 && len(p) >= f.CostlyFrom || !f.Socket.Empty() {
 		return 0, false, nil
 	}
 	if err := f.Write(p); err != nil {
@@ -39,7 +39,7 @@ func (f *Framed) offer(p []byte) (n int, clear bool, err error) {
 
 // writeAll writes the backlog and then p. The socket must take each piece within the deadline.
 func (f *Framed) writeAll(p []byte, deadline time.Duration) error {
-	for piece := range slices.Chunk(p, writePiece) {
+	for piece := range slices.Chunk(p, encodePiece) {
 		if err := f.Socket.Wait(deadline); err != nil {
 			return err
 		}

@@ -188,7 +188,7 @@ const (
 // out.
 func (s *Server) accept(l net.Listener) {
 	defer s.running.Done()
-	pool := preauth.NewPool("client", preauth.Clients, s.log())
+	pool := preauth.NewPool("client", preauth.Clients.Within(s.broker.Budget.Logins), s.log())
 	pause := acceptPauseMin
 	for {
 		nc, err := l.Accept()
@@ -228,15 +228,17 @@ func (s *Server) Serve(nc net.Conn, kind string) {
 func (s *Server) ServeConsole(nc net.Conn) { s.serve(nc, auth.WebSocket, auth.ClientListener) }
 
 // ServeInProcess is Serve for a pipe from the HTTP API, which follows the rules of the client port. state describes the
-// TLS connection of the HTTP request, or is nil.
-func (s *Server) ServeInProcess(nc net.Conn, state *tls.ConnectionState) error {
+// TLS connection of the HTTP request, or is nil. The caller keeps each large payload in memory that many times while it
+// passes it on; see broker.Client.Relay.
+func (s *Server) ServeInProcess(nc net.Conn, state *tls.ConnectionState, copies int) (*broker.Client, error) {
 	if t := s.options().TLS; t != nil && (state == nil || checkPinned(t, *state) != nil) {
-		return errPinned
+		return nil, errPinned
 	}
 	c := s.newConn(nc, auth.Standard)
 	c.listener, c.relayed = auth.ClientListener, true
+	c.client.Relay(copies)
 	s.runConn(c)
-	return nil
+	return c.client, nil
 }
 
 func (s *Server) serve(nc net.Conn, kind string, listener auth.Listener) {

@@ -259,12 +259,22 @@ func (s *socket) offer(p []byte) (n int, clear bool, err error) {
 		n, err = s.writeRaw(p)
 		return n, n == len(p), err
 	}
-	if n, err = secure.Write(p); err != nil {
-		return n, false, err
+	for clear = true; clear && n < len(p); {
+		sealed, err := secure.Write(p[n:min(n+encodePiece, len(p))])
+		n += sealed
+		if err == nil {
+			clear, err = s.offerSealed()
+		}
+		if err != nil {
+			return n, false, err
+		}
 	}
-	clear, err = s.offerSealed()
-	return n, clear, err
+	return n, clear, nil
 }
+
+// encodePiece is the most that is encrypted or framed at a time, because the copy waits with the connection, where the
+// server's bound on output does not count it.
+const encodePiece = 64 << 10
 
 // offerSealed offers what TLS has encrypted.
 func (s *socket) offerSealed() (clear bool, err error) {
@@ -299,15 +309,26 @@ func (s *socket) writeAll(p []byte, deadline time.Duration) error {
 	if s.framed != nil {
 		return s.framed.writeAll(p, deadline)
 	}
-	if secure := s.tls.Load(); secure != nil {
-		if len(p) > 0 {
-			if _, err := secure.Write(p); err != nil {
-				return err
-			}
-		}
-		p = s.sealed.take()
-		defer s.sealed.putBack(p, len(p))
+	secure := s.tls.Load()
+	if secure == nil {
+		return s.writePlain(p, deadline)
 	}
+	for {
+		sealed := s.sealed.take()
+		err := s.writePlain(sealed, deadline)
+		s.sealed.putBack(sealed, len(sealed))
+		if err != nil || len(p) == 0 {
+			return err
+		}
+		n, err := secure.Write(p[:min(len(p), encodePiece)])
+		if err != nil {
+			return err
+		}
+		p = p[n:]
+	}
+}
+
+func (s *socket) writePlain(p []byte, deadline time.Duration) error {
 	for len(p) > 0 {
 		n, err := s.writeWithin(p[:min(len(p), writePiece)], deadline)
 		if err != nil {
@@ -390,7 +411,11 @@ func (s *sealed) Write(p []byte) (int, error) {
 	}
 	if n := len(s.buf) + len(p); n > max(cap(s.buf), sealedKept) {
 		outgrown := s.buf
-		s.buf = append(bufpool.Get(max(2*n, bufpool.MinBytes))[:0], outgrown...)
+		size := bufpool.MinBytes
+		if n > size {
+			size = max(n, encodePiece) / 4 * 5 // A whole piece fits, with the overhead of its records.
+		}
+		s.buf = append(bufpool.Get(size)[:0], outgrown...)
 		bufpool.Put(outgrown)
 	}
 	s.buf = append(s.buf, p...)

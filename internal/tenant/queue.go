@@ -1,10 +1,13 @@
 package tenant
 
 import (
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/budget"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
@@ -12,8 +15,11 @@ import (
 const (
 	jobsMax       = 16384
 	jobBytesMax   = 64 << 20 // of the requests of queued jobs
-	jobsPausedMax = 256      // paused jobs whose workers are replaced
+	jobsPausedMax = 4096     // paused jobs whose workers are replaced
 	jobsFlushedBy = 64       // jobs whose answers are flushed together
+	jobOverhead   = 512      // the memory of a job beyond its request
+
+	bypassesPerWorker = 4
 )
 
 // job sends its answers with the batch that it is given.
@@ -27,7 +33,10 @@ type job struct {
 // demand, up to a limit. Idle workers stay until the account is released.
 type Queue struct {
 	registry *Registry
-	limit    int // the maximum number of workers, not counting paused ones
+	limit    int             // the maximum number of workers, not counting paused ones
+	memory   *budget.Counter // bounds the queues of all accounts; may be nil
+
+	bypassing atomic.Int32
 
 	mu                    sync.Mutex
 	wake                  sync.Cond
@@ -65,15 +74,46 @@ func (q *Queue) Do(bytes int, run func(*broker.Batch)) bool { return q.DoMany(1,
 
 // DoMany is Do for a job that answers several requests, and counts as that many jobs.
 func (q *Queue) DoMany(count, bytes int, run func(*broker.Batch)) bool {
+	return q.add(count, bytes, run, false)
+}
+
+// DoFirst is Do for a job that precedes the queued ones.
+func (q *Queue) DoFirst(bytes int, run func(*broker.Batch)) bool { return q.add(1, bytes, run, true) }
+
+func (q *Queue) add(count, bytes int, run func(*broker.Batch), first bool) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.count+count > jobsMax || q.count > 0 && q.bytes+bytes > jobBytesMax {
 		return false
 	}
-	q.queue, q.count, q.bytes = append(q.queue, job{run, bytes, count}), q.count+count, q.bytes+bytes
+	if !q.memory.Fits(jobMemory(q.count, q.bytes), jobMemory(count, bytes)) {
+		return false
+	}
+	q.memory.Add(jobMemory(count, bytes))
+	if first {
+		q.queue = slices.Insert(q.queue, q.head, job{run, bytes, count})
+	} else {
+		q.queue = append(q.queue, job{run, bytes, count})
+	}
+	q.count, q.bytes = q.count+count, q.bytes+bytes
 	q.callWorker()
 	return true
 }
+
+// Bypass reports whether the caller may run a job itself, and then call EndBypass. Only a few may at a time, because each
+// can have loaded a large value when the scheduler or the disk holds it up.
+func (q *Queue) Bypass() bool {
+	if int(q.bypassing.Add(1)) <= bypassesPerWorker*q.limit {
+		return true
+	}
+	q.EndBypass()
+	return false
+}
+
+// EndBypass ends a successful call of Bypass.
+func (q *Queue) EndBypass() { q.bypassing.Add(-1) }
+
+func jobMemory(count, bytes int) int64 { return int64(count*jobOverhead + bytes) }
 
 // Len returns the number of jobs that wait for a worker.
 func (q *Queue) Len() int {
@@ -172,6 +212,7 @@ func (q *Queue) next(wait bool) (j job, retire bool) {
 func (q *Queue) pop() job {
 	first := q.queue[q.head]
 	q.queue[q.head], q.count, q.bytes = job{}, q.count-first.count, q.bytes-first.bytes
+	q.memory.Add(-jobMemory(first.count, first.bytes))
 	q.head++
 	if q.head > len(q.queue)/2 {
 		n := copy(q.queue, q.queue[q.head:])

@@ -9,9 +9,6 @@ import (
 )
 
 const (
-	// ReadBytes is the default limit of a ReadPool.
-	ReadBytes = 48 << 20
-
 	// readOverhead is the memory of a waiting read beyond its request, including the garbage of growing lists.
 	readOverhead = 1 << 10
 

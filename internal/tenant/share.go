@@ -13,6 +13,9 @@ type pool struct {
 	freed chan struct{} // closed when total shrinks; nil unless Share.Freed has been called since
 }
 
+// setBytes sets the most that one account can take from a pool of bytes.
+func (p *pool) setBytes(limit int64) { p.limit, p.minimum = limit, min(limit/8, 4<<20) }
+
 // Share is one account's use of a server-wide pool.
 type Share struct {
 	pool  *pool

@@ -6,19 +6,21 @@
 // A put meets these limits in bytes, in this order, after max_payload has bounded its own size:
 //
 //	Limit                    MiB  Scope       Memory that it guards                 Beyond it
+//	budget.Shares.Uploads      *  server      payloads over 64 KiB                  the reader waits, or uses the disk
 //	ingest.batchBodyMax       16  batch       messages before the batch's proposal  refused
 //	BatchBytesMax            256  account     the same, of all its batches          refused
+//	budget.Shares.Batches      *  server      the part of those that is in memory   on disk, or refused
 //	broker.workMax             8  stream      puts without a result                 the reader pauses after its read
 //	broker.workHoldAbove      12  stream      the same, from many connections       the reader waits before the put
 //	broker.accountWorkMax     16  account     the same, of all its streams          the reader pauses after its read
 //	quota.heldBytesMax        64  account     copies that wait for a usage count    refused
 //	replica.QueueBytesMax     64  stream      commands that are not proposed yet    refused
 //	cluster.streamIntakeMax  256  account     commands that are not applied yet     refused
-//	cluster.serverIntake     48+  server      the same, under a memory limit        refused
+//	budget.Shares.Writes       *  server      the same, of all accounts             refused
 //	peer.laneBytesMax         64  connection  frames on their way to the leader     refused
 //	replica.inflightBytesMax   8  stream      log entries that are not applied yet  the next entry waits
 //
-// The limits of package broker only slow clients down, and give way when a stream stalls. Those that refuse then apply,
+// Those with * follow the memory limit. The limits of package broker only slow clients down, and give way when a stream stalls. Those that refuse then apply,
 // and they also cover commands from other servers.
 package tenant
 
@@ -28,24 +30,22 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+
+	"github.com/cleatkv/cleat/internal/budget"
 )
 
 // These limits are the most that a single account can take from each pool. The batch counts match nats-server's.
 const (
 	AtomicBatchesMax = 1000
 	FastBatchesMax   = 50_000
-	BatchBytesMax    = 256 << 20
-	PullBytesMax     = 64 << 20
-
-	BackupsMax          = 16
-	RestoreMessagesMax  = 128 << 20
-	RestoreConsumersMax = 512 << 20
-	RestorePiecesMax    = 64 << 20
+	BatchBytesMax    = 256 << 20 // in memory or on disk
+	BackupsMax       = 16
 )
 
 // Account holds the resources of one account on this server.
 type Account struct {
-	Name string
+	Name   string
+	Server *Registry
 
 	Gets     Queue // gets of one key, which are cheap
 	Requests Queue // API requests
@@ -73,7 +73,11 @@ type Account struct {
 
 // Registry holds the accounts of one server.
 type Registry struct {
-	Reads ReadPool
+	// These follow SetBudget.
+	Budget   budget.Shares
+	Reads    ReadPool
+	Requests *budget.Counter // the jobs of all queues, and whatever else shares Budget.Requests
+	Batches  *budget.Counter // the part of all accounts' BatchBytes that is in memory
 
 	log   *slog.Logger
 	done  chan struct{}
@@ -91,18 +95,29 @@ type Registry struct {
 func NewRegistry(log *slog.Logger) *Registry {
 	r := &Registry{
 		log: log, done: make(chan struct{}), accounts: make(map[string]*Account),
-		atomicBatches:    pool{limit: AtomicBatchesMax, minimum: 10},
-		fastBatches:      pool{limit: FastBatchesMax, minimum: 10},
-		batchBytes:       pool{limit: BatchBytesMax, minimum: 4 << 20},
-		pullBytes:        pool{limit: PullBytesMax, minimum: 4 << 20},
-		backups:          pool{limit: BackupsMax, minimum: 1},
-		restoreMessages:  pool{limit: RestoreMessagesMax, minimum: 4 << 20},
-		restoreConsumers: pool{limit: RestoreConsumersMax, minimum: 4 << 20},
-		restorePieces:    pool{limit: RestorePiecesMax, minimum: 4 << 20},
+		atomicBatches: pool{limit: AtomicBatchesMax, minimum: 10},
+		fastBatches:   pool{limit: FastBatchesMax, minimum: 10},
+		batchBytes:    pool{limit: BatchBytesMax, minimum: 4 << 20},
+		backups:       pool{limit: BackupsMax, minimum: 1},
 	}
-	r.Reads.SetLimit(ReadBytes)
+	unlimited := budget.Divide(0)
+	r.SetBudget(unlimited, budget.NewCounter(unlimited.Requests))
 	return r
 }
+
+// SetBudget replaces the shares of a server without a memory limit. It must be called before the registry is used.
+func (r *Registry) SetBudget(s budget.Shares, requests *budget.Counter) {
+	r.Budget, r.Requests, r.Batches = s, requests, budget.NewCounter(s.Batches)
+	r.Reads.SetLimit(s.Reads)
+	r.pullBytes.setBytes(s.Pulls / 2)
+	r.restoreMessages.setBytes(s.Restores / 3)
+	r.restorePieces.setBytes(s.Restores / 6)
+	r.restoreConsumers.setBytes(s.RestoredConsumers)
+}
+
+// RestoreMessageMax returns the largest reservation in RestoreMessages. Two fit in an account's share, and then one more
+// for another account.
+func (r *Registry) RestoreMessageMax() int64 { return r.restoreMessages.limit / 2 }
 
 // Get returns an account, which it creates on first use.
 func (r *Registry) Get(name string) *Account {
@@ -138,11 +153,12 @@ func (r *Registry) Acquire(name string) (a *Account, done func()) {
 func (r *Registry) getLocked(name string) *Account {
 	a := r.accounts[name]
 	if a == nil {
-		a = &Account{Name: name, slots: make(map[any]any), released: r.closed}
+		a = &Account{Name: name, Server: r, slots: make(map[any]any), released: r.closed}
 		procs := runtime.GOMAXPROCS(0)
 		a.Gets.init(r, max(4, procs))
 		a.Requests.init(r, max(2, procs/2))
 		a.Scans.init(r, max(1, procs/2))
+		a.Requests.memory, a.Scans.memory = r.Requests, r.Requests // Queued gets count in Reads.
 		a.AtomicBatches.pool, a.FastBatches.pool = &r.atomicBatches, &r.fastBatches
 		a.BatchBytes.pool, a.PullBytes.pool = &r.batchBytes, &r.pullBytes
 		a.Backups.pool, a.RestoreMessages.pool = &r.backups, &r.restoreMessages

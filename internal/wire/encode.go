@@ -20,6 +20,12 @@ func MsgSizeMax(subject, sid, reply string, hdr, data []byte) int {
 
 // AppendMsg appends a MSG, or a HMSG if there is a header block.
 func AppendMsg(dst []byte, subject, sid, reply string, hdr, data []byte) []byte {
+	dst = append(AppendMsgHead(dst, subject, sid, reply, hdr, len(data)), data...)
+	return append(dst, "\r\n"...)
+}
+
+// AppendMsgHead appends what precedes a message's data, which has the given size.
+func AppendMsgHead(dst []byte, subject, sid, reply string, hdr []byte, size int) []byte {
 	if len(hdr) > 0 {
 		dst = append(dst, 'H')
 	}
@@ -36,11 +42,9 @@ func AppendMsg(dst []byte, subject, sid, reply string, hdr, data []byte) []byte 
 		dst = strconv.AppendInt(dst, int64(len(hdr)), 10)
 		dst = append(dst, ' ')
 	}
-	dst = strconv.AppendInt(dst, int64(len(hdr)+len(data)), 10)
+	dst = strconv.AppendInt(dst, int64(len(hdr)+size), 10)
 	dst = append(dst, "\r\n"...)
-	dst = append(dst, hdr...)
-	dst = append(dst, data...)
-	return append(dst, "\r\n"...)
+	return append(dst, hdr...)
 }
 
 // AppendErr appends an error line.

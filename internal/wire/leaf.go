@@ -164,6 +164,12 @@ func LeafMsgSizeMax(subject, reply string, queues []string, hdr, data []byte) in
 
 // AppendLeafMsg appends a message for the remote end of a leaf connection.
 func AppendLeafMsg(dst []byte, subject, reply string, queues []string, hdr, data []byte) []byte {
+	dst = append(AppendLeafMsgHead(dst, subject, reply, queues, hdr, len(data)), data...)
+	return append(dst, "\r\n"...)
+}
+
+// AppendLeafMsgHead appends what precedes the data of such a message, which has the given size.
+func AppendLeafMsgHead(dst []byte, subject, reply string, queues []string, hdr []byte, size int) []byte {
 	if len(hdr) > 0 {
 		dst = append(dst, "HMSG "...)
 	} else {
@@ -187,10 +193,9 @@ func AppendLeafMsg(dst []byte, subject, reply string, queues []string, hdr, data
 		dst = strconv.AppendInt(dst, int64(len(hdr)), 10)
 		dst = append(dst, ' ')
 	}
-	dst = strconv.AppendInt(dst, int64(len(hdr)+len(data)), 10)
+	dst = strconv.AppendInt(dst, int64(len(hdr)+size), 10)
 	dst = append(dst, "\r\n"...)
-	dst = append(append(dst, hdr...), data...)
-	return append(dst, "\r\n"...)
+	return append(dst, hdr...)
 }
 
 // AppendLeafInterest appends an LS+ or LS- operation.

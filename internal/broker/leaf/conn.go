@@ -103,6 +103,9 @@ func (s *Service) newConn(nc net.Conn, d *dialer) *conn {
 
 func (c *conn) String() string { return fmt.Sprintf("%s - lid:%d", c.raw.RemoteAddr(), c.id) }
 
+// Client returns the broker's side of the connection, which has its output.
+func (c *conn) Client() *broker.Client { return c.client }
+
 func (c *conn) inbound() bool { return c.dialer == nil }
 
 func (c *conn) closing() bool { return c.ctx.Err() != nil }
@@ -209,10 +212,16 @@ func (c *conn) fill(need int) error {
 		copy(bigger, c.buf[:c.buffered])
 		c.buf = bigger
 	}
-	n, err := c.sock.Read(c.buf[c.buffered:])
+	n, err := c.read(c.buf[c.buffered:])
 	c.buffered += n
+	return err
+}
+
+// read fails only if it returns no data.
+func (c *conn) read(p []byte) (int, error) {
+	n, err := c.sock.Read(p)
 	if n == 0 {
-		return err
+		return 0, err
 	}
 	c.pinger.active.Store(true)
 	if c.writing.Load() && !c.closing() {
@@ -220,7 +229,7 @@ func (c *conn) fill(need int) error {
 		// peer. PendingMax still bounds the backlog.
 		_ = c.raw.SetWriteDeadline(time.Now().Add(c.svc.options().WriteDeadline))
 	}
-	return nil
+	return n, nil
 }
 
 var errPanicked = errors.New("internal error; see the log entry before this one")
@@ -243,6 +252,13 @@ func (c *conn) readLoop() (err error) {
 			continue
 		}
 		c.out.Flush()
+		if c.isUpload(need, c.buffered-done) {
+			if err := c.handleUpload(&op, c.buf[done:c.buffered], need); err != nil {
+				return err
+			}
+			c.buffered, done = 0, 0
+			continue
+		}
 		c.discard(done)
 		done = 0
 		if c.buffered > 0 {

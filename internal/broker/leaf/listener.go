@@ -31,7 +31,7 @@ func (s *Service) listen(l *Listen) error {
 }
 
 func (s *Service) acceptLoop(l net.Listener) {
-	pool := preauth.NewPool("leaf node", preauth.Clients, s.log())
+	pool := preauth.NewPool("leaf node", preauth.Clients.Within(s.options().Broker.Budget.Logins), s.log())
 	for {
 		nc, err := l.Accept()
 		switch {

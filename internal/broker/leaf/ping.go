@@ -22,8 +22,9 @@ const (
 
 // pinger detects a dead connection. Any input counts as a sign of life.
 type pinger struct {
-	conn   *conn
-	active atomic.Bool // input arrived since the last ping
+	conn    *conn
+	active  atomic.Bool // input arrived since the last ping
+	waiting atomic.Bool // the reader waits for memory, so it would not see a PONG
 
 	lastKeepAlive time.Time // owned by the reader goroutine
 
@@ -72,7 +73,8 @@ func (p *pinger) tick() {
 	}
 	p.mu.Lock()
 	interval, limit := p.settings()
-	if p.active.Swap(false) {
+	active := p.active.Swap(false)
+	if active || p.waiting.Load() {
 		p.outstanding = 0
 	}
 	p.outstanding++

@@ -69,6 +69,8 @@ type far struct {
 	server uint64
 	synced bool // it has the full interest and receives updates; guarded by r.mu
 
+	deferred broker.DeferredReplies
+
 	mu   sync.Mutex
 	subs map[interest]*broker.Sub // the interest that it has announced
 }
@@ -397,6 +399,9 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 
 // Crowded implements broker.CrowdedRemote.
 func (f *far) Crowded() bool { return f.r.cluster.Crowded(f.server, peer.LaneRequests) }
+
+// Deferred implements broker.CrowdedRemote.
+func (f *far) Deferred() *broker.DeferredReplies { return &f.deferred }
 
 // Peer identifies the server, which always supports tracing. See broker.TracingRemote.
 func (f *far) Peer() (msgtrace.Peer, bool) {

@@ -109,6 +109,8 @@ func (c AsOf) lastOf(ctx context.Context, b *natskv.Bucket, keys []string) (map[
 			return all, nil
 		case "403":
 			return nil, &cli.Error{Code: cli.ExitAuth, Err: errors.New(m.Header.Get("Description"))}
+		case "429":
+			return nil, natskv.ErrBusy
 		case "503":
 			return nil, &cli.Error{Code: cli.ExitUnavailable, Err: errors.New("no server responds to direct gets for the bucket"),
 				Hints: []string{"the bucket has no leader or does not allow direct gets; see which servers are down: cleat cluster status"}}

@@ -117,6 +117,8 @@ const (
 		"lower --max-bucket-size of this bucket or of others, or raise max_file or max_mem"
 )
 
+const busyHint = "the server is overloaded or short of memory, and nothing was changed; try again"
+
 // apiHints maps API error codes to advice. BUCKET stands for the bucket's name.
 var apiHints = map[jetstream.ErrorCode]string{
 	10002: "nothing was written; the account has reached its storage limit: purge keys, shrink a retention window (it keeps deleted values), or raise the limit",
@@ -130,6 +132,8 @@ var apiHints = map[jetstream.ErrorCode]string{
 	10077: "the bucket is full, and even a delete needs room for its marker; raise the limit: cleat kv edit BUCKET --max-bucket-size SIZE",
 	10130: "restore to another server, or permanently delete the existing bucket first: cleat kv del BUCKET",
 	10165: "a TTL must be at least one second",
+	10167: busyHint,
+	10210: busyHint,
 	10199: "make the transaction smaller, or store the keys individually: cleat kv import BUCKET FILE",
 	10166: "enable per-key TTLs for this bucket: cleat kv edit BUCKET --marker-ttl 1s",
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/budget"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/sys/loop"
@@ -34,7 +35,8 @@ type Outcome struct {
 // Requests forwards API requests and replies, and retries requests that no server can serve yet. Retries run API
 // handlers, so they have their own goroutine and cannot delay the router's deadlines.
 type Requests struct {
-	Log *slog.Logger // for the panics of retries; set before the first request
+	Log    *slog.Logger    // for the panics of retries; set before the first request
+	Memory *budget.Counter // bounds the retries of all accounts; may be set likewise
 
 	router *Router
 	serve  Handler
@@ -66,6 +68,11 @@ type Owner struct {
 	Account string
 	Bytes   int
 }
+
+// retryOverhead is the memory of a pending retry beyond its request.
+const retryOverhead = 512
+
+func (o Owner) cost() int64 { return int64(o.Bytes + retryOverhead) }
 
 type retryLoad struct{ count, bytes int }
 
@@ -134,7 +141,9 @@ func (r *Requests) RetryAfter(delay time.Duration, by Owner, until time.Time, la
 	r.mu.Lock()
 	load := r.held[by.Account]
 	full := r.closed || load.count >= retriesMax || load.bytes >= retryBytesMax
+	full = full || !r.Memory.Fits(int64(load.bytes+load.count*retryOverhead), by.cost())
 	if !full {
+		r.Memory.Add(by.cost())
 		r.held[by.Account] = retryLoad{load.count + 1, load.bytes + by.Bytes}
 		r.retries = append(r.retries, &pendingRetry{owner: by, from: time.Now().Add(delay), until: until, try: try, late: late})
 	}
@@ -176,6 +185,7 @@ func (r *Requests) attempt(w *pendingRetry, now time.Time) (over bool) {
 }
 
 func (r *Requests) release(by Owner) {
+	r.Memory.Add(-by.cost())
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if load := r.held[by.Account]; load.count > 1 {

@@ -5,13 +5,13 @@ import (
 	"runtime/metrics"
 	"sync/atomic"
 
+	shares "github.com/cleatkv/cleat/internal/budget"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Without max_mem, memory streams are bounded by these percentages of the process's memory limit (ADR 60).
 const (
 	heapPercentMax   = 85 // the whole live heap; the rest is for garbage
-	streamPercentMax = 75 // the bytes stored in memory streams
 	streamPercentMin = 10 // always available to them, so that other uses of memory do not stop a small bucket
 	recountPercent   = 5  // writes that trigger an early measurement
 )
@@ -67,15 +67,7 @@ func (h Heap) Room(held int64) int64 {
 }
 
 // StreamBytesMax returns the most that memory streams may store, or 0 if there is no limit.
-func (h Heap) StreamBytesMax() int64 { return h.percent(streamPercentMax) }
-
-// CacheBytes reduces the default size of a cache to at most a percentage of the limit.
-func (h Heap) CacheBytes(size, percent int64) int64 {
-	if h.Limit == 0 {
-		return size
-	}
-	return min(size, max(h.percent(percent), 1<<20))
-}
+func (h Heap) StreamBytesMax() int64 { return h.percent(shares.StreamPercentMax) }
 
 // heapBudget is the number of bytes by which memory streams may still grow.
 type heapBudget struct {

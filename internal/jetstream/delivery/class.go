@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -96,6 +97,15 @@ func (Classifier) Classify(m *broker.Msg) broker.Class {
 		return broker.ClassHeartbeat
 	}
 	return ReplyClass(m.Data)
+}
+
+// Refusal recognizes the reply to a direct get. The requester's server answers the other reads itself.
+func (Classifier) Refusal(m *broker.Msg) []byte {
+	stored := header.Has(m.Header, stream.HdrTimeStamp) && header.Has(m.Header, stream.HdrSequence)
+	if !stored || m.Reply != "" || !broker.IsInbox(m.Subject) {
+		return nil
+	}
+	return header.Status(api.StatusBusy)
 }
 
 // DeliverSubject returns "" for a pull consumer or an error.

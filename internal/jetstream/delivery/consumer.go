@@ -67,12 +67,14 @@ type Consumer struct {
 	tracked     int   // messages included in set.tracking; guarded by mu
 	throttled   bool  // it is listed in Service.throttled; guarded by mu
 
-	restart restart // guarded by mu
+	restart restart       // guarded by mu
+	claim   *broker.Claim // nil before its first large value; guarded by sending
 
 	takenOver bool // it continues a watcher whose server was lost; guarded by mu
 	progress  viewProgress
 
-	view *heldView // nil unless its frozen view is charged to the account; guarded by mu
+	view    *heldView // nil unless its frozen view is charged to the account; guarded by mu
+	packing packing
 
 	inCrowd bool // it is in Set.wakes.crowd; guarded by that lock
 
@@ -194,6 +196,7 @@ func (c *Consumer) run(w *worker) (again bool) {
 func (c *Consumer) deliver(w *worker) turnResult {
 	c.sending.Lock()
 	defer c.sending.Unlock()
+	defer c.releaseClaim()
 	t := &w.turn
 	w.consumer, w.result = c, turnResult{}
 	c.turn(w)
@@ -258,8 +261,12 @@ func (c *Consumer) step(t *consumer.Turn, briefOnly bool) (d turnResult, done bo
 	if c.acknowledged {
 		c.limitTracked()
 	}
+	if c.packing.due {
+		c.packListing(t)
+	}
 	t.BytesMax = c.turnBytes(t.Now)
-	d.more, d.blocked = c.machine.Run(t), t.BytesMax == 0
+	d.more = c.machine.Run(t)
+	d.blocked = t.BytesMax == 0
 	c.restart.sent += t.Bytes()
 	if c.removals != nil {
 		c.removals.Report(c.machine, t)

@@ -18,6 +18,9 @@ const viewAhead = 8 << 20
 
 // turnBytes returns the size of the next turn, which is 0 if the client's connection has no room. c.mu and c.sending are held.
 func (c *Consumer) turnBytes(now int64) int {
+	if c.claim != nil && !c.renewClaim() {
+		return 0
+	}
 	if !c.paced && (!c.set.account.Broker().Crowded() || c.machine.Shared()) { // One slow worker must not stop the others.
 		return turnBytesMax
 	}
@@ -36,6 +39,32 @@ func (c *Consumer) turnBytes(now int64) int {
 	}
 	room, paused := c.set.account.Room(to, ahead)
 	return min(room, c.restart.room(now, paused), turnBytesMax)
+}
+
+// admit implements consumer.Turn.Admit for the consumer that the worker runs.
+func (w *worker) admit(to string, value []byte) bool {
+	c := w.consumer
+	if c.claim == nil {
+		c.claim = &broker.Claim{Kind: broker.ClaimDelivery}
+	}
+	return c.claim.Admit(c.set.account, to, value)
+}
+
+// renewClaim reports whether a value that was declined is worth loading again.
+func (c *Consumer) renewClaim() bool {
+	to := c.machine.Destination()
+	if to == "" {
+		c.claim.Release()
+		c.claim = nil
+		return true
+	}
+	return c.claim.Renew(c.set.account, to)
+}
+
+func (c *Consumer) releaseClaim() {
+	if c.claim != nil {
+		c.claim.Release()
+	}
 }
 
 const (

@@ -167,7 +167,7 @@ func TestEveryConsumerWaitsBeyondTheServersBound(t *testing.T) {
 			s.client.Send(nil, string(make([]byte, 2<<20)))
 			s.client.Flush()
 			g.putLarge("k", 8<<20)
-			if pending := s.settled() - 2<<20; pending < testValueBytes || pending > 2*testValueBytes {
+			if pending := s.settled() - 2<<20; pending > 0 {
 				t.Errorf("%s: %d bytes of deliveries wait", stream, pending)
 			}
 		})

@@ -72,7 +72,7 @@ type worker struct {
 
 func newWorker(s *scheduler) *worker {
 	w := &worker{sched: s}
-	w.turn.MsgsMax = turnMsgsMax
+	w.turn.MsgsMax, w.turn.Admit, w.turn.AdmitFrom = turnMsgsMax, w.admit, broker.ClaimMin
 	w.view = func(r storage.Reader) { w.consumer.beginTurn(w, r) }
 	return w
 }

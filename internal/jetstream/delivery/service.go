@@ -9,6 +9,7 @@
 package delivery
 
 import (
+	"cmp"
 	"log/slog"
 	"maps"
 	"runtime"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/budget"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/progress"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
@@ -79,6 +81,7 @@ type Host interface {
 
 // Service runs the consumers of all streams.
 type Service struct {
+	packed   *budget.Counter // the memory of packed listings
 	opts     Options
 	clock    clock
 	failover *failover // nil before the service is started
@@ -97,7 +100,9 @@ type Service struct {
 // New returns a Service. The workers of an account run until Options.Tenants releases it.
 func New(o Options) *Service {
 	s := &Service{
-		opts: o, clock: clock{wall: o.WallClock}, budget: newBudget(o.ChangeLogBytes),
+		opts: o, clock: clock{wall: o.WallClock}, budget: changelog.NewBudget(cmp.Or(o.ChangeLogBytes, o.Tenants.Budget.ChangeWindow)),
+		packed: budget.NewCounter(o.Tenants.Budget.PackedListings),
+
 		sets:      make(map[Group]*Set),
 		throttled: throttled{sets: make(map[*Set]map[*Consumer]struct{})},
 	}

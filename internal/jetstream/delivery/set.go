@@ -64,7 +64,7 @@ type Set struct {
 
 	// recent caches the newest messages, so that consumers that do not use the change log share one read of each
 	// message.
-	recent [recentMsgs]atomic.Pointer[storage.Message]
+	recent [recentMsgs]atomic.Pointer[recentMessage]
 }
 
 const recentMsgs = 128
@@ -143,13 +143,12 @@ func (s *Set) Len() int {
 // load reads a message that is known to be in the stream.
 func (s *Set) load(r storage.Reader, seq uint64) (storage.Message, error) {
 	slot := &s.recent[seq%recentMsgs]
-	if m := slot.Load(); m != nil && m.Seq == seq {
+	if m := slot.Load().message(); m != nil && m.Seq == seq {
 		return *m, nil
 	}
 	m, err := r.Load(seq)
 	if err == nil && m.Omitted == 0 && seq+recentMsgs > r.State().LastSeq {
-		shared := m // Allocate only for a message that is cached.
-		slot.Store(&shared)
+		slot.Store(newRecent(m))
 	}
 	return m, err
 }

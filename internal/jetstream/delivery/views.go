@@ -150,13 +150,13 @@ func (c *Consumer) chargeView(v *heldView) {
 		}
 	})
 	for _, old := range expired {
-		old.owner.locked(func() { old.owner.machine.ExpireFirstView(now) })
-		old.owner.wake()
+		old.owner.giveUpView(now, true)
 	}
 }
 
 // settleView ends the charge for the consumer's view once it is released. c.mu is held.
 func (c *Consumer) settleView() {
+	c.settlePacked()
 	if c.view != nil && (c.closed || !c.machine.HoldsFirstView()) {
 		c.set.sched.views.of(c.set.tracking.storage).remove(c.view)
 		c.view = nil

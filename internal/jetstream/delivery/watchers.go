@@ -1,7 +1,6 @@
 package delivery
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"sync"
@@ -9,7 +8,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -206,8 +204,4 @@ func (s *Service) WatchStats() WatchStats {
 		}
 	}
 	return stats
-}
-
-func newBudget(bytes int64) *changelog.Budget {
-	return changelog.NewBudget(cmp.Or(bytes, quota.ReadHeap().CacheBytes(changelog.DefaultBytes, 8)))
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -41,10 +42,14 @@ type sequence struct {
 	failed  bool // and it was said
 
 	pause, paused time.Duration // the last one, and all together
+
+	claim  broker.Claim
+	waited time.Duration // for the claim, in total
 }
 
 func (w *answer) newSequence(req *api.MsgGetRequest, pending uint64) *sequence {
 	s := &sequence{answer: w, req: req, pending: pending, left: req.Batch, bytes: req.MaxBytes}
+	s.claim.Kind = broker.ClaimSeries
 	if s.left <= 0 {
 		s.left = math.MaxInt
 	}
@@ -68,12 +73,13 @@ func (s *sequence) send(msg *storage.Message) (more bool) {
 			return header.AppendUint(h, stream.HdrLastSequence, s.last)
 		})
 	}
+	s.claim.Release()
 	s.last = msg.Seq
 	s.left--
 	s.bytes -= size
 	s.sent++
 	s.queued += size
-	return s.left > 0 && s.bytes > 0 && s.keepsUp()
+	return s.left > 0 && s.bytes > 0
 }
 
 // keepsUp waits for a requester that is slow, and reports whether to go on.
@@ -130,21 +136,37 @@ func (w *answer) batch(m *stream.Stream, req *api.MsgGetRequest) {
 	s.end(0)
 }
 
-// load sends a message that is held, and reports whether there may be more.
+// load sends a message that is held, and reports whether there may be more. No message stays in memory during a wait.
 func (s *sequence) load(m *stream.Stream, held storage.Frozen, seq uint64) (more bool) {
+	defer s.claim.Release()
+	for {
+		if more, admitted := s.try(m, held, seq); admitted {
+			return more && s.keepsUp()
+		}
+		if !s.awaitRoom() {
+			return false
+		}
+	}
+}
+
+// try is load without the waits.
+func (s *sequence) try(m *stream.Stream, held storage.Frozen, seq uint64) (more, admitted bool) {
 	msg, err := held.Load(seq)
 	if err != nil { // Damaged or erased: the stream can tell.
 		var ok bool
 		if msg, ok, err = m.Get(seq); err != nil {
 			s.failed = true
 			s.broken(err)
-			return false
+			return false, true
 		} else if !ok {
 			s.pending--
-			return true
+			return true, true
 		}
 	}
-	return s.send(&msg)
+	if !s.claim.Admit(s.d.opts.Account, s.reply, msg.Data) {
+		return false, false
+	}
+	return s.send(&msg), true
 }
 
 // multiLast sends the newest message of every subject that matches, as of one moment.

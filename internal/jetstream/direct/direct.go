@@ -36,6 +36,7 @@ const (
 	statusMalformed   = "408 Malformed Request"
 	statusLevel       = "412 Required Api Level"
 	statusTooMany     = "413 Too Many Results"
+	statusBusy        = api.StatusBusy
 	statusUnavailable = "503 Temporarily Unavailable"
 )
 

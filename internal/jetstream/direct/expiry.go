@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -71,7 +72,7 @@ func WithRemaining(block []byte, r api.Remaining) []byte {
 }
 
 // single replies to a get of one message. It returns false if the get first has to wait for the time of the key's
-// lease. The get then runs again, so that no value is held in memory meanwhile.
+// lease, or for room in its client's connection. The get then runs again, so that no value is held in memory meanwhile.
 func (g *get) single(s *stream.Stream, msg *storage.Message, ok bool, err error) (replied bool) {
 	if ok && g.d.bucket {
 		if g.remaining {
@@ -84,6 +85,9 @@ func (g *get) single(s *stream.Stream, msg *storage.Message, ok bool, err error)
 			msg.Header = WithRemaining(msg.Header, Remaining(g.d.stream, s, msg, g.lease))
 		}
 		msg.Header = header.WithOperation(msg.Header)
+	}
+	if ok && len(msg.Data) >= broker.ReplyClaimMin && !g.admit(msg.Data) {
+		return false
 	}
 	g.one(msg, ok, err, g.noHeaders)
 	return true

@@ -72,6 +72,15 @@ func (f *Forwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
 	})
 }
 
+// forwardFirst is forward for a get that has just arrived.
+func (f *Forwarder) forwardFirst(cs *cluster.Stream, m *broker.Msg) bool {
+	ofReader := m.Client != nil && m.Out != nil && m.Out.MayBlock
+	if ofReader && m.Reply != "" {
+		m.Client.Forwarded() // First, because the reply can arrive before forward returns.
+	}
+	return f.forward(cs, m, attempt{begun: time.Now()})
+}
+
 // frame holds the forwarded fields of a direct get.
 type frame struct {
 	account, stream string
@@ -169,10 +178,10 @@ func (d *Handler) orForward(fn func(*broker.Msg, func())) func(*broker.Msg) {
 		case f != nil && d.opts.CutOff != nil && !d.mayBeStale(m) && d.opts.CutOff(m, cs):
 			d.refuse(m, nil)
 		case cs.Readable(), f == nil && cs.Machine() != nil:
-			if f == nil || !cs.PrefersLeader() || d.mayBeStale(m) || !f.forward(cs, m, attempt{begun: time.Now()}) {
+			if f == nil || !cs.PrefersLeader() || d.mayBeStale(m) || !f.forwardFirst(cs, m) {
 				fn(m, nil)
 			}
-		case f == nil || !f.forward(cs, m, attempt{begun: time.Now()}):
+		case f == nil || !f.forwardFirst(cs, m):
 			d.refuse(m, nil)
 		}
 	}

@@ -57,6 +57,10 @@ type get struct {
 	leaseAsked bool      // the get is repeated after the leader was asked about the key's lease
 	lease      LeaseTime // the answer
 
+	client  *broker.Client // the requester; nil if another server has forwarded the get
+	claim   broker.Claim   // for a large reply
+	resumed func()         // set while the get is repeated after its reply was deferred
+
 	inBurst bool  // it shares its read index and its job with other gets
 	held    int64 // its part of the stream's backlog; a burst holds that for its gets
 
@@ -101,6 +105,7 @@ func (g *get) unhold() {
 
 func (g *get) release() {
 	g.unhold()
+	g.endClaim()
 	*g = get{onIndex: g.onIndex, onWorker: g.onWorker}
 	gets.Put(g)
 }
@@ -114,6 +119,7 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 	g := newGet()
 	g.answer, g.query, g.stale = d.answerOne(m, bounce), q, d.mayBeStale(m)
 	g.asked = broker.Msg{Subject: m.Subject, Reply: m.Reply, Header: bytes.Clone(m.Header), Data: bytes.Clone(m.Data)}
+	g.client = m.Client
 	if q.many() {
 		g.op = opstats.Op{}
 	}
@@ -137,10 +143,17 @@ func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 			return
 		}
 	}
-	if q.scans() {
+	switch queue := &d.opts.Tenant.Gets; {
+	case q.scans():
 		g.enqueue()
-	} else {
-		g.finish(m.Out)
+	case queue.Bypass():
+		g.finish(m.Out) // It contains its panics.
+		queue.EndBypass()
+	case !g.stale || d.stream.Reads.Admit(m.Out, cost(m)):
+		g.hold() // The backlog slows down a client that outruns the workers.
+		g.enqueue()
+	default:
+		g.refuse()
 	}
 }
 
@@ -182,6 +195,7 @@ func (g *get) refuse() {
 // abandon answers after a panic. The get is not returned to the pool.
 func (g *get) abandon() {
 	g.unhold()
+	g.endClaim()
 	g.unavailable()
 }
 

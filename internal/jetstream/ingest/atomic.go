@@ -3,6 +3,7 @@ package ingest
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/spool"
 )
 
 // Limits on atomic batches. They match nats-server's, except for the limits on bytes, which cleat adds because a batch
@@ -24,6 +26,8 @@ const (
 	batchesMax      = 50 // open batches per stream and user
 	batchIdleFor    = 10 * time.Second
 )
+
+var errBatchBytes = api.ErrAtomicTooLarge.With(fmt.Sprintf("its keys, headers and values exceed the limit of %d MiB", batchBodyMax>>20))
 
 // batchKey identifies an open atomic or fast batch. Each user has its own ids, so that no user can extend, commit or
 // abort another's batch. The connection is not part of the key, because a client may reconnect during a batch. A leaf
@@ -53,7 +57,9 @@ type atomicBatch struct {
 	sender  *broker.Client // of the latest message; nil for the server itself
 	body    batchBody
 	members uint64
-	held    int64 // bytes taken from the account's BatchBytes
+	held    int64         // bytes taken from the account's BatchBytes
+	memory  int64         // the part of those that counts in the server's Batches
+	onDisk  *spool.Buffer // the first messages of body, or nil
 	idle    *time.Timer
 	joining joined
 	bare    bool              // some member was sent in parts
@@ -123,7 +129,7 @@ func (b *atomicBatches) take(m *broker.Msg, h *stream.Header, why *api.Error) {
 			w.op = b.h.opts.Load.Begin(opstats.Put)
 		}
 		w.work = b.h.writes.Add(m.Out, one.body.size+one.checks.size)
-		b.h.stream.Propose(one.command(), w)
+		b.propose(one, w)
 	default:
 		tracedMessageOf(m).done(b.h, nil, nil)
 		m.Respond(nil, nil) // The message is buffered, not stored yet.
@@ -148,6 +154,9 @@ func (b *atomicBatches) add(m *broker.Msg, h *stream.Header, id string, why *api
 	if refused == nil {
 		refused = b.extend(one, m, h, at, commit, why)
 	}
+	if refused == nil && commit == "" {
+		refused = b.settle(one)
+	}
 	switch {
 	case refused != nil:
 		b.drop(key)
@@ -160,7 +169,7 @@ func (b *atomicBatches) add(m *broker.Msg, h *stream.Header, id string, why *api
 		one.idle.Reset(batchIdleFor)
 		return nil, nil, false
 	}
-	b.drop(key)
+	b.forget(key)
 	return one, nil, false
 }
 
@@ -225,6 +234,10 @@ func (b *atomicBatches) open(key batchKey, at position) (*atomicBatch, *api.Erro
 	one.idle = time.AfterFunc(batchIdleFor, func() {
 		b.mu.Lock()
 		late := b.all[key] == one
+		if late && one.sender != nil && one.sender.Uploading(batchIdleFor) { // Its next message may be on the way.
+			late = false
+			one.idle.Reset(batchIdleFor)
+		}
 		if late {
 			b.drop(key)
 		}
@@ -273,8 +286,10 @@ func (b *atomicBatch) admit(m *broker.Msg, at position, commit string, isCheck b
 		return api.ErrAtomicCommitInvalid
 	case at.member != b.members+b.checked+1, at.member == 1 && commit == "eob", !b.joining.expects(m.Subject, at):
 		return api.ErrAtomicIncomplete
-	case b.members >= batchMembersMax && commit != "eob" && !isCheck, size > batchBodyMax:
+	case b.members >= batchMembersMax && commit != "eob" && !isCheck:
 		return api.ErrAtomicTooLarge.With(batchMembersMax)
+	case size > batchBodyMax:
+		return errBatchBytes
 	}
 	return nil
 }
@@ -293,8 +308,16 @@ func (b *atomicBatch) checkGrants(m *broker.Msg, at position) *api.Error {
 	return nil
 }
 
-// drop forgets a batch. The caller holds the lock.
+// drop discards a batch. The caller holds the lock.
 func (b *atomicBatches) drop(key batchKey) {
+	if one := b.all[key]; one != nil {
+		b.forget(key)
+		b.free(one)
+	}
+}
+
+// forget closes a batch, which keeps its messages until free. The caller holds the lock.
+func (b *atomicBatches) forget(key batchKey) {
 	if one := b.all[key]; one != nil {
 		one.idle.Stop()
 		delete(b.all, key)

@@ -103,13 +103,17 @@ func bareHeader(block []byte) []byte {
 	return block
 }
 
-// command returns the command that stores the batch.
-func (b *atomicBatch) command() []byte {
+// command returns the command that stores the batch, given the messages that were on disk.
+func (b *atomicBatch) command(first []byte) []byte {
+	pieces := b.body.pieces
+	if len(first) > 0 {
+		pieces = append([][]byte{first}, pieces...)
+	}
 	if b.txn {
-		return stream.EncodeTxn(b.checks.pieces, b.body.pieces)
+		return stream.EncodeTxn(b.checks.pieces, pieces)
 	}
 	if b.bare {
-		return stream.EncodeBareBatch(b.body.pieces...)
+		return stream.EncodeBareBatch(pieces...)
 	}
-	return stream.EncodeBatch(b.body.pieces...)
+	return stream.EncodeBatch(pieces...)
 }

@@ -255,7 +255,7 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	switch {
 	case why == nil && before+size > batchBodyMax && before > 0:
 		why = api.ErrTooManyRequests // The publisher is ignoring flow control.
-	case why == nil && !b.h.opts.Tenant.BatchBytes.Fits(int64(size)):
+	case why == nil && !b.hasRoom(one, int64(size)):
 		why = api.ErrTooManyRequests
 	case why == nil && !b.h.stream.Fits(proposalOf(m), before+recordOverhead*len(one.waiting.numbers)):
 		why = api.ErrAccountResourcesExceeded
@@ -316,10 +316,17 @@ func (b *fastBatches) refused(one *fastBatch, number uint64, why *api.Error) {
 	}
 }
 
+// hasRoom reports whether the batch may buffer another message.
+func (b *fastBatches) hasRoom(one *fastBatch, bytes int64) bool {
+	t := b.h.opts.Tenant
+	return t.BatchBytes.Fits(bytes) && t.Server.Batches.Fits(one.held, bytes)
+}
+
 // hold adds bytes, which may be negative, to the buffered bytes of the batch and of its account.
 func (b *fastBatches) hold(one *fastBatch, bytes int) {
 	one.held += int64(bytes)
 	b.h.opts.Tenant.BatchBytes.Add(int64(bytes))
+	b.h.opts.Tenant.Server.Batches.Add(int64(bytes))
 }
 
 // end completes a batch with the messages received so far.
@@ -469,6 +476,7 @@ func (b *fastBatches) drop(one *fastBatch) {
 		delete(b.all, one.key)
 		b.h.opts.Tenant.FastBatches.Add(-1)
 		b.h.opts.Tenant.BatchBytes.Add(-one.held)
+		b.h.opts.Tenant.Server.Batches.Add(-one.held)
 	}
 }
 

@@ -289,6 +289,9 @@ func (c *Consumer) servePulls(t *Turn) {
 			c.pulls.remove(w)
 			continue
 		}
+		if !c.admits(t, d, w.Reply) {
+			return
+		}
 		size := c.send(d, w.Reply, "", c.pins.claim(w, c, t), t)
 		c.served(w, size, t)
 	}

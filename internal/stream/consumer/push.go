@@ -134,6 +134,9 @@ func (c *Consumer) servePush(t *Turn) {
 			c.settleReceipt(t)
 			return
 		}
+		if !c.admits(t, d, c.deliverTo) {
+			return
+		}
 		confirm := c.receipt.doubt && d.msg.Seq <= c.view.Revision
 		c.receipt.Last, c.receipt.doubt = d.msg.Seq, false
 		size := c.send(d, c.deliverTo, c.cfg.DeliverGroup, "", t)

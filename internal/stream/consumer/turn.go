@@ -23,6 +23,11 @@ type Turn struct {
 	// MayHold reports whether the consumer's waiting pull requests may take that many bytes in total. nil: no limit.
 	MayHold func(bytes int) bool
 
+	// Admit reports whether a value of AdmitFrom bytes or more may be sent to an address. If not, BytesMax becomes 0. nil
+	// admits all.
+	Admit     func(to string, value []byte) bool
+	AdmitFrom int
+
 	Out []Out // appended to
 	Gap Gap   // revisions that a watcher skips; it precedes Out
 	Err error // the stream could not be read: nothing may be concluded from what was not delivered
@@ -180,6 +185,16 @@ func (t *Turn) silence(err error) {
 }
 
 func (t *Turn) room() bool { return t.msgs < t.MsgsMax && t.bytes < t.BytesMax }
+
+// admits reports whether the consumer may deliver a message now. Otherwise it ends the turn.
+func (c *Consumer) admits(t *Turn, d *delivery, to string) bool {
+	large := len(d.msg.Data) >= t.AdmitFrom && t.Admit != nil && !c.cfg.HeadersOnly
+	if !large || c.Shared() || t.Admit(to, d.msg.Data) { // One slow worker must not stop the others.
+		return true
+	}
+	t.BytesMax = 0
+	return false
+}
 
 func (t *Turn) message(o Out) {
 	o.Kind = OutDelivery

@@ -7,6 +7,7 @@
 package preauth
 
 import (
+	"cmp"
 	"container/list"
 	"errors"
 	"log/slog"
@@ -21,6 +22,7 @@ import (
 type Limits struct {
 	Connections int64
 	InputBytes  int64
+	OutputBytes int64 // 0: outputBytesMax
 	// Grace is how long a connection is safe from eviction by newer ones. New connections wait in the listen queue
 	// meanwhile, so the clients of a reconnect storm do not evict each other.
 	Grace time.Duration
@@ -33,6 +35,14 @@ var (
 	Peers      = Limits{Connections: 1024, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
 	Monitoring = Limits{Connections: 2048, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
 )
+
+// Within returns the limits for a port that has a share of so many bytes.
+func (l Limits) Within(bytes int64) Limits {
+	const connectionsMin, bytesEach = 1024, 4 << 10 // A login with TLS sends about 3 KiB.
+	l.Connections = min(l.Connections, max(bytes/bytesEach, connectionsMin))
+	l.InputBytes, l.OutputBytes = min(l.InputBytes, max(bytes, connectionsMin*bytesEach)), min(bytes, outputBytesMax)
+	return l
+}
 
 const (
 	outputBytesMax = 64 << 20
@@ -82,7 +92,7 @@ type Pool struct {
 // NewPool returns a pool for the port with the given name, which appears in the log.
 func NewPool(port string, l Limits, log *slog.Logger) *Pool {
 	p := &Pool{
-		port: port, limit: usage{l.Connections, l.InputBytes, outputBytesMax}, grace: l.Grace, log: log,
+		port: port, limit: usage{l.Connections, l.InputBytes, cmp.Or(l.OutputBytes, outputBytesMax)}, grace: l.Grace, log: log,
 		freed: make(chan struct{}, 1),
 	}
 	p.mu.sources = make(map[netip.Addr]*usage)
@@ -273,7 +283,10 @@ func (t *Ticket) awaitDrain() {
 // HoldOutput counts a response of n bytes that stays in memory until the client has read it. The caller must call the
 // returned function after the write.
 func (t *Ticket) HoldOutput(n int) (done func()) {
-	size := min(int64(n), outputBytesMax/outputsMin)
+	if t == nil {
+		return func() {}
+	}
+	size := min(int64(n), t.pool.limit[output]/outputsMin)
 	t.charge(output, size)
 	return func() { t.charge(output, -size) }
 }

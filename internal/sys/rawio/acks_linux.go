@@ -26,3 +26,10 @@ func unsent(fd uintptr) int {
 	n, _ := unix.IoctlGetUint32(int(fd), unix.SIOCOUTQNSD)
 	return int(n)
 }
+
+// sendRoom leaves a quarter of the send buffer for the kernel's overhead.
+func sendRoom(fd uintptr) int {
+	size, _ := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUF)
+	queued, _ := unix.IoctlGetUint32(int(fd), unix.SIOCOUTQ)
+	return max(size/4*3-int(queued), 0)
+}

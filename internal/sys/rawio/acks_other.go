@@ -8,3 +8,5 @@ func delayAcks(uintptr) {}
 func acknowledged(uintptr) uint64 { return 0 }
 
 func unsent(uintptr) int { return 0 }
+
+func sendRoom(uintptr) int { return 0 }

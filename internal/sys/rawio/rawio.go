@@ -70,6 +70,10 @@ func Acknowledged(nc net.Conn) uint64 { return inspect(nc, acknowledged) }
 // may be called during a read or write.
 func Unsent(nc net.Conn) int { return inspect(nc, unsent) }
 
+// SendRoom estimates how many bytes a TCP connection would take without blocking, or returns 0 if that is unknown. It may
+// be called like Unsent.
+func SendRoom(nc net.Conn) int { return inspect(nc, sendRoom) }
+
 // inspect returns a property of a connection's socket, or the zero value if it has none or is closed.
 func inspect[T any](nc net.Conn, property func(fd uintptr) T) (value T) {
 	if sc, ok := nc.(syscall.Conn); ok {
