@@ -171,3 +171,29 @@ func TestCatchUpSurvivesTheLeader(t *testing.T) {
 	s.awaitCurrent(b.name, behind)
 	b.verify()
 }
+
+// Listings pause while their bucket is rewritten, so the server must take their views away. They still have every key.
+func TestListingsNearTheLimit(t *testing.T) {
+	t.Parallel()
+	s := start(t, effort.Pick(1, 3), 192)
+	b, keys := s.create("cache", jetstream.MemoryStorage, 2000), 192*mib/100*45/2000
+	b.put(first(keys))
+	var listers []jetstream.KeyLister
+	for _, server := range s.servers { // Flow control stops each listing, because nothing reads its keys yet.
+		kv := must(must(jetstream.New(server.Connect(t))).KeyValue(t.Context(), b.name))
+		listers = append(listers, must(kv.ListKeys(t.Context())))
+	}
+	for range 2 { // The keys that the listings have delivered are then the first to come again.
+		b.tryPuts(first(keys))
+	}
+	wait.True(t, "puts to be accepted", func() bool { return b.tryPuts(first(keys/4)) == 0 })
+	for _, lister := range listers {
+		found := map[string]bool{}
+		for name := range lister.Keys() {
+			found[name] = true
+		}
+		if len(found) != keys {
+			t.Errorf("a listing has %d of %d keys", len(found), keys)
+		}
+	}
+}
