@@ -67,6 +67,8 @@ type Session struct {
 	number  uint64 // position in the order of opening
 	peerKey string // see Request.PeerKey
 
+	suspension suspension
+
 	mu         sync.Mutex // held during calls to conn
 	identity   Identity
 	generation uint64 // the Sessions.generation at which identity was computed
@@ -121,13 +123,9 @@ func (all *Sessions) register(s *Session) (*Session, error) {
 		all.mu.Unlock()
 		return nil, ErrTooManyConnections
 	}
-	if members == nil {
-		members = make(map[*Session]struct{})
-		all.pools[s.pool] = members
-	}
 	all.opened++
-	s.all, s.number = all, all.opened
-	members[s] = struct{}{}
+	s.all, s.number, s.suspension = all, all.opened, newSuspension(s.pool, &id, generation)
+	all.add(s)
 	missed := all.generation != generation
 	id.Former = all.former[userKey{id.Account, id.User}]
 	all.mu.Unlock()
@@ -272,9 +270,22 @@ func (s *Session) Close() {
 
 	s.all.mu.Lock()
 	defer s.all.mu.Unlock()
-	members := s.all.pools[s.pool]
+	s.suspension.suspended = false
+	s.all.remove(s)
+}
+
+// add and remove require all.mu.
+func (all *Sessions) add(s *Session) {
+	if all.pools[s.pool] == nil {
+		all.pools[s.pool] = make(map[*Session]struct{})
+	}
+	all.pools[s.pool][s] = struct{}{}
+}
+
+func (all *Sessions) remove(s *Session) {
+	members := all.pools[s.pool]
 	delete(members, s)
 	if len(members) == 0 {
-		delete(s.all.pools, s.pool)
+		delete(all.pools, s.pool)
 	}
 }

@@ -121,6 +121,17 @@ func (c *Client) Session() (name, conn uint64) {
 	return p.name, p.conn
 }
 
+// OwnsKeys reports whether the client has written an ephemeral key, which then lasts as long as its connection.
+func (c *Client) OwnsKeys() bool {
+	p := c.presence.Load()
+	if p == nil || p.in == nil {
+		return false
+	}
+	p.in.mu.Lock()
+	defer p.in.mu.Unlock()
+	return p.owner
+}
+
 // StandInFor returns a copy of a stand-in client (see NewStandIn) that represents the connection o of another server.
 // Ephemeral keys that are written through the copy belong to that connection.
 func (c *Client) StandInFor(o Owner) *Client {

@@ -146,6 +146,16 @@ type relay struct {
 // connection. It must be called before the client is used.
 func (c *Client) Relay(copies int) { c.out.relay.copies = copies }
 
+// RelayedAll ends the count of all payloads so far.
+func (c *Client) RelayedAll() {
+	c.out.mu.Lock()
+	defer c.out.mu.Unlock()
+	if c.out.relay.held > 0 {
+		c.out.relay.held = 0
+		c.countWaiting()
+	}
+}
+
 // Relayed ends the count of a payload of n bytes. See Relay.
 func (c *Client) Relayed(n int) {
 	if n < ClaimMin {

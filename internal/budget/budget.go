@@ -20,7 +20,7 @@ type Shares struct {
 	Pulls    int64 // waiting pull requests
 	Output   int64 // replies, deliveries and messages that wait for clients
 	Restores int64 // chunks and large messages of backups that are being restored
-	Logins   int64 // input of the unauthenticated connections of a port, or unread monitoring pages
+	Logins   int64 // input of the unauthenticated connections of a port, unread monitoring pages, or kept HTTP logins
 
 	ChangeWindow int64 // recent changes, for watchers
 	LogCache     int64 // recent entries of the Raft logs

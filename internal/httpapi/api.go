@@ -1,7 +1,7 @@
 // Package httpapi serves buckets over HTTP, as docs/openapi.yaml specifies.
 //
-// Each request opens its own in-process client connection with the request's credentials and sends the requests of
-// an ordinary client. The package therefore makes no decision about authentication, permissions or limits.
+// Each request has an in-process client connection with the request's credentials, and sends the requests of an ordinary
+// client. The package therefore makes no decision about authentication, permissions or limits.
 package httpapi
 
 import (
@@ -44,6 +44,9 @@ type Handler struct {
 	Timeout        time.Duration   // for each request to the server
 	Stopping       context.Context // ends the watches
 	Uploads        *spool.Uploads  // required if Dial returns a Conn
+	KeptMax        int             // bounds the logins that idle HTTP connections keep; see Parker
+
+	kept keptLogins
 }
 
 // call is one request with its connection.
@@ -57,6 +60,15 @@ type call struct {
 	js     jetstream.JetStream
 	bucket *natskv.Bucket // nil for the list of buckets
 	upload spool.Payload  // a large body
+
+	keeps    bool // the endpoint may use and leave a kept login
+	login    *login
+	counters *natskv.Counters
+	touches  *natskv.Touches
+
+	// An action may be repeated (see onBucket), but the body can be read only once.
+	value   func() ([]byte, error)
+	hasBody bool
 
 	deny atomic.Pointer[context.CancelCauseFunc] // receives a permission violation; see attempt
 }
@@ -77,7 +89,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
+func (h *Handler) serve(w http.ResponseWriter, r *http.Request) (err error) {
 	if err := h.checkOrigin(w, r); err != nil {
 		return err
 	}
@@ -90,20 +102,17 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 	defer deny(nil)
 	c.ctx = ctx
 	c.deny.Store(&deny)
-	js, err := h.connect(r, func(err error) { (*c.deny.Load())(err) })
-	if err != nil {
+	if err := c.logIn(); err != nil {
 		return err
 	}
 	defer c.upload.Release()
-	defer js.Conn().Close()
-	c.js = js
-	if bucket != "" {
-		c.bucket, err = natskv.Open(ctx, js, bucket)
-	}
-	if err == nil {
+	defer func() { c.logOut(err) }()
+	if bucket == "" {
 		err = action()
+	} else {
+		err = c.onBucket(bucket, action)
 	}
-	if err != nil && lineTooLong(js.Conn().LastError()) {
+	if err != nil && lineTooLong(c.js.Conn().LastError()) {
 		return failf(http.StatusBadRequest, "the bucket name, key, filter or inbox prefix is too long for the server's max_control_line")
 	}
 	if denied := context.Cause(ctx); err != nil && errors.Is(denied, nats.ErrPermissionViolation) {

@@ -24,7 +24,7 @@ func (c *call) increment() error {
 		return err
 	}
 	c.ignoreViolations() // A user who may not send the request falls back to compare-and-swap.
-	counted, err := natskv.NewCounters(c.bucket).Increment(c.ctx, c.key, q)
+	counted, err := c.counters.Increment(c.ctx, c.key, q)
 	switch {
 	case natskv.HasCode(err, api.ErrNotInteger.ErrCode, api.ErrIncrementOverflow.ErrCode, api.ErrIncrementOfLock.ErrCode):
 		return failure{http.StatusConflict, err}
@@ -65,7 +65,9 @@ func (c *call) rewriteParameters(request, parameters string) (ttl time.Duration,
 	if err := c.refuseHeaders("the parameters "+parameters+", or a put", refused...); err != nil {
 		return 0, "", err
 	}
-	if n, _ := c.r.Body.Read(make([]byte, 1)); n > 0 {
+	n, _ := c.r.Body.Read(make([]byte, 1))
+	c.hasBody = c.hasBody || n > 0
+	if c.hasBody {
 		return 0, "", failf(http.StatusBadRequest, "%s has no body: use the parameters %s", request, parameters)
 	}
 	if c.bucket.Info.Config.Mirror != nil && (c.query.Has("ttl") || c.query.Has("message")) {

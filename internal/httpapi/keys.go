@@ -6,6 +6,7 @@ import (
 	"math"
 	"net/http"
 	"strconv"
+	"sync"
 
 	"github.com/nats-io/nats.go"
 
@@ -59,7 +60,12 @@ func (c *call) writeValue(value []byte) {
 }
 
 func (c *call) put() error {
-	value, err := c.readBody("the value", "the server's max_payload", c.bucket.Conn().MaxPayload())
+	if c.value == nil {
+		c.value = sync.OnceValues(func() ([]byte, error) {
+			return c.readBody("the value", "the server's max_payload", c.bucket.Conn().MaxPayload())
+		})
+	}
+	value, err := c.value()
 	if err != nil {
 		return err
 	}

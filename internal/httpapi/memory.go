@@ -30,6 +30,7 @@ type Conn struct {
 		// UploadOwner returns the spool.Upload.Owner of a message to a subject.
 		UploadOwner(subject []byte) string
 	}
+	Parker Parker
 }
 
 // counted returns the request's connection, or nil if the server does not count its memory.

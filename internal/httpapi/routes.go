@@ -77,6 +77,7 @@ func (c *call) endpoints(resource, bucket string) []endpoint {
 	case keys && c.key == "":
 		return read(c.list, "filter", "after", "limit", "values")
 	case keys:
+		c.keeps = true
 		return append(read(c.get), on(http.MethodPut, c.put, "ttl", "message"), on(http.MethodDelete, c.delete, "message"))
 	case leases && c.key == "":
 		return append(read(c.listLeases), on(http.MethodPost, c.grantLease, "ttl"))
@@ -88,8 +89,10 @@ func (c *call) endpoints(resource, bucket string) []endpoint {
 			on(http.MethodPut, c.renewLock, "id"), on(http.MethodDelete, c.releaseLock, "id", "token", "final"),
 		}
 	case resource == "incr" && c.key != "":
+		c.keeps = true
 		return []endpoint{on(http.MethodPost, c.increment, "amount", "ttl", "keep_expiry", "must_exist", "message")}
 	case resource == "touch" && c.key != "":
+		c.keeps = true
 		return []endpoint{on(http.MethodPost, c.touch, "ttl", "message")}
 	case resource == "txn" && c.key == "":
 		return []endpoint{on(http.MethodPost, c.transact, "message")}

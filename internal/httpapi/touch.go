@@ -18,7 +18,7 @@ func (c *call) touch() (err error) {
 		return err
 	}
 	c.ignoreViolations() // A user who may not send the request falls back to compare-and-swap.
-	touched, err := natskv.NewTouches(c.bucket).Touch(c.ctx, c.key, q)
+	touched, err := c.touches.Touch(c.ctx, c.key, q)
 	switch {
 	case errors.Is(err, jetstream.ErrKeyNotFound):
 		return failf(http.StatusNotFound, "key not found: %s", c.key)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/httpapi"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/server"
 	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
@@ -40,6 +41,7 @@ func (n *node) startHTTPAPI() error {
 		Handler: &httpapi.Handler{
 			Dial: n.dialInProcess, AuthDemanded: n.front.AuthDemanded, Operator: func() bool { return n.cfg.Load().Operator != nil },
 			AllowedOrigins: o.AllowedOrigins, Timeout: httpTimeout, Stopping: stopping, Uploads: n.broker.Uploads,
+			KeptMax: int(n.broker.Budget.Logins / httpapi.LoginBytes),
 		},
 	}
 	if c.TLS != nil {
@@ -74,7 +76,24 @@ func (n *node) dialInProcess(r *http.Request) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &httpapi.Conn{Conn: client, Memory: served}, nil
+	return &httpapi.Conn{Conn: client, Memory: served, Parker: inProcess{served, n}}, nil
+}
+
+// inProcess implements httpapi.Parker.
+type inProcess struct {
+	*server.InProcess
+	node *node
+}
+
+// BucketVersion returns the stream's configuration, which every change of it replaces.
+func (p inProcess) BucketVersion(bucket string) any {
+	if p.node.streams == nil {
+		return nil
+	}
+	if cs := p.node.cluster.Stream(p.Account().Name(), kv.StreamName(bucket)); cs != nil {
+		return cs.Config()
+	}
+	return nil
 }
 
 // relayed is an in-process connection that represents a remote HTTP client.

@@ -58,6 +58,7 @@ type conn struct {
 	mu struct {
 		sync.Mutex
 		identity  auth.Identity
+		session   *auth.Session // for other goroutines than the reader
 		traits    broker.Traits // from CONNECT
 		connected bool          // CONNECT was accepted.
 		async     bool          // The first PONG was sent and the client understands INFO at any time.

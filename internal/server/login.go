@@ -51,6 +51,9 @@ func (c *conn) login(r *auth.Request, traits broker.Traits) bool {
 	c.mu.Unlock()
 	session, id, err := c.srv.sessions.Open(r, c)
 	c.session = session
+	c.mu.Lock()
+	c.mu.session = session
+	c.mu.Unlock()
 	switch {
 	case errors.Is(err, auth.ErrTooManyConnections):
 		c.mu.Lock()

@@ -39,7 +39,7 @@ func (s *Server) Reload(o Options) error {
 	if o.Auth != old.Auth {
 		s.sessions.Reload(o.Auth)
 	}
-	closeExcess(s.connections(), o.ConnectionsMax)
+	closeExcess(s.countedConnections(), o.ConnectionsMax)
 	s.broadcastInfo()
 	return nil
 }

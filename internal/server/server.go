@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -33,6 +32,7 @@ type Server struct {
 		sync.Mutex
 		listener net.Listener
 		conns    map[uint64]*conn
+		parked   map[*conn]bool // those of conns; see InProcess
 		closed   closedRing
 		accounts map[string]*AccountTotals // of the connections that are gone
 		ownURLs  []string
@@ -79,6 +79,7 @@ func New(o Options, b *broker.Broker) (*Server, error) {
 	s := &Server{broker: b, sessions: auth.NewSessions(o.Auth), done: make(chan struct{})}
 	s.opts.Store(&o)
 	s.mu.conns = make(map[uint64]*conn)
+	s.mu.parked = make(map[*conn]bool)
 	s.mu.accounts = make(map[string]*AccountTotals)
 	s.mu.closed.limit = o.ClosedMax
 	b.WatchAccounts(s.serveUserInfo)
@@ -227,20 +228,6 @@ func (s *Server) Serve(nc net.Conn, kind string) {
 // ServeConsole is Serve for the console's WebSocket, which authenticates by the rules of the client port.
 func (s *Server) ServeConsole(nc net.Conn) { s.serve(nc, auth.WebSocket, auth.ClientListener) }
 
-// ServeInProcess is Serve for a pipe from the HTTP API, which follows the rules of the client port. state describes the
-// TLS connection of the HTTP request, or is nil. The caller keeps each large payload in memory that many times while it
-// passes it on; see broker.Client.Relay.
-func (s *Server) ServeInProcess(nc net.Conn, state *tls.ConnectionState, copies int) (*broker.Client, error) {
-	if t := s.options().TLS; t != nil && (state == nil || checkPinned(t, *state) != nil) {
-		return nil, errPinned
-	}
-	c := s.newConn(nc, auth.Standard)
-	c.listener, c.relayed = auth.ClientListener, true
-	c.client.Relay(copies)
-	s.runConn(c)
-	return c.client, nil
-}
-
 func (s *Server) serve(nc net.Conn, kind string, listener auth.Listener) {
 	c := s.newConn(nc, kind)
 	c.listener = listener
@@ -271,7 +258,7 @@ func (s *Server) full() bool {
 	limit := s.options().ConnectionsMax
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return limit > 0 && len(s.mu.conns) > limit
+	return limit > 0 && s.counted() > limit
 }
 
 // forget takes an ended connection off the register and remembers its stats.
@@ -280,6 +267,7 @@ func (s *Server) forget(c *conn) {
 	info := c.describe(false)
 	s.mu.Lock()
 	delete(s.mu.conns, c.id)
+	delete(s.mu.parked, c)
 	s.mu.closed.add(info)
 	s.settle(&info)
 	s.mu.Unlock()

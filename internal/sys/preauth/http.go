@@ -86,6 +86,16 @@ func RequestTicket(r *http.Request) *Ticket {
 	return nil
 }
 
+// AfterClose has fn called when the request's connection has closed and its handler has returned. It replaces an earlier
+// function, and returns false if no HTTPServer received the request.
+func AfterClose(r *http.Request, fn func()) bool {
+	c, ok := r.Context().Value(connKey{}).(*httpConn)
+	if ok {
+		c.afterClose.Store(&fn)
+	}
+	return ok
+}
+
 // Aborter returns a function that closes the socket of a request, even after the handler has hijacked it and returned.
 func Aborter(r *http.Request) func() {
 	if c, ok := r.Context().Value(connKey{}).(*httpConn); ok {
@@ -117,7 +127,8 @@ func (l httpListener) Accept() (net.Conn, error) {
 
 type httpConn struct {
 	metered
-	hijacked atomic.Bool
+	hijacked   atomic.Bool
+	afterClose atomic.Pointer[func()]
 }
 
 func unwrap(c net.Conn) *httpConn {
@@ -149,6 +160,9 @@ func (c *httpConn) changed(state http.ConnState) {
 		c.hijacked.Store(true)
 	case http.StateClosed: // The handler has returned, so its memory is free.
 		c.ticket.Release()
+		if fn := c.afterClose.Load(); fn != nil {
+			(*fn)()
+		}
 	}
 }
 
