@@ -166,7 +166,7 @@ func measured(workloads string, n int) *results {
 			continue
 		}
 		for _, s := range w.steps {
-			for m := range written + 1 {
+			for m := range rivalRequests + 1 {
 				addRounds(r, w.name+"/"+s.name, r.systems[0], m, slices.Repeat([]float64{1}, n)...)
 			}
 		}
