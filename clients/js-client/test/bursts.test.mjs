@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { client, fresh, proxy, reject } from "./support.mjs";
+import { client, fresh, proxy, reject, steady } from "./support.mjs";
 
 const times = (count, call) => Promise.all(Array.from({ length: count }, (_, i) => call(i)));
 
@@ -39,7 +39,7 @@ it("lets transactions pass one that is stuck in its turn, and withdraws those th
 });
 
 it("has no more large replies in flight than the server keeps", async (t) => {
-  const { b, admin: { nc } } = await fresh(t);
+  const { b, admin: { nc } } = await fresh(t, steady);
   await Promise.all([b.put("large", new Uint8Array(200_000)), b.put("small", "")]);
   const publish = nc.publish.bind(nc);
   let most = 0;

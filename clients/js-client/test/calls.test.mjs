@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 import { it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { key, keyParts } from "@cleatkv/client";
-import { client, collect, fresh, long, reject } from "./support.mjs";
+import { client, collect, fresh, long, reject, steady } from "./support.mjs";
 
 const numbered = (count, value) => new Map(Array.from({ length: count }, (_, i) => [`k.${i}`, value(i)]));
 const texts = (entries) => new Map(Array.from(entries, ([name, entry]) => [name, entry.string()]));
@@ -47,7 +47,7 @@ it("writes, reads and deletes thousands of keys in a few requests", async (t) =>
 });
 
 it("splits long keys and large values, and loses no key that is rewritten between two replies", async (t) => {
-  const { b, admin: { nc } } = await fresh(t);
+  const { b, admin: { nc } } = await fresh(t, steady);
   const names = Array.from({ length: 400 }, (_, i) => `${i}`.padEnd(3000, "x"));
   await b.putMany(names.map((name) => [name, ""]));
   assert.equal((await b.getMany(names)).size, 400);

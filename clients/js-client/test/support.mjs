@@ -3,7 +3,8 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createConnection, createServer } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
-import { connect } from "@cleatkv/client";
+import { Client, connect } from "@cleatkv/client";
+import { connect as natsConnect } from "@nats-io/transport-node";
 
 export const long = 3_600_000;
 export const login = (user) => ({ user, pass: "pw", timeout: 30_000 });
@@ -14,9 +15,16 @@ export async function client(t, user, url = process.env.NATS_URL) {
   return connected;
 }
 
+/** steady returns a client that never leaves its server, which a busy machine may starve while it handles many megabytes. */
+export async function steady(t, user) {
+  const nc = await natsConnect({ servers: process.env.NATS_URL, ...login(user) });
+  t.after(() => nc.close());
+  return new Client(nc, { timeout: 60_000 });
+}
+
 /** fresh returns a new bucket, and the administrator who has created it. */
-export async function fresh(t) {
-  const admin = await client(t, "admin");
+export async function fresh(t, open = client) {
+  const admin = await open(t, "admin");
   const b = await admin.bucket(crypto.randomUUID(), { create: true });
   const api = async (subject, body = {}) => {
     const reply = (await admin.nc.request(`$JS.API.${subject}`, JSON.stringify(body), { timeout: 30_000 })).json();
