@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -134,7 +135,7 @@ func TestSecurityWatchEndsWithItsPermission(t *testing.T) {
 // A narrower permission disturbs neither consumers that were set up for a user, nor its connections without a watch.
 func TestSecurityNarrowingSparesOtherUses(t *testing.T) {
 	t.Parallel()
-	const before, after = `"$JS.API.CONSUMER.CREATE.KV_own.>", "orders.>"`, `"$JS.ACK.>"`
+	const before, after = `"$JS.API.CONSUMER.CREATE.KV_own.>", "orders.>"`, `"$JS.API.CONSUMER.INFO.KV_own.d"`
 	s := process.New(t, `authorization { users: [{user: admin, password: pw}
 		{user: app, password: pw, permissions: {publish: [`+before+`]}}
 		{user: other, password: pw, permissions: {publish: ["$JS.>", "billing.>"]}}] }`)
@@ -158,6 +159,10 @@ func TestSecurityNarrowingSparesOtherUses(t *testing.T) {
 	must(t, err)
 	_, err = admin.CreatePushConsumer(ctx, "KV_own", jetstream.ConsumerConfig{Durable: "d", DeliverSubject: "work"})
 	must(t, err)
+	closed, err := app.SubscribeSync("closed")
+	must(t, errors.Join(err, app.Flush()))
+	_, err = admin.CreatePushConsumer(ctx, "KV_own", jetstream.ConsumerConfig{Durable: "e", DeliverSubject: "closed"})
+	must(t, err)
 	for _, bucket := range []string{"own", "shared"} {
 		_, err = admin.Publish(ctx, "$KV."+bucket+".k", []byte("late"))
 		must(t, err)
@@ -165,6 +170,7 @@ func TestSecurityNarrowingSparesOtherUses(t *testing.T) {
 	for name, sub := range map[string]*nats.Subscription{"provided": provided, "durable": durable, "unaffected": watch} {
 		equal(t, "the "+name+" consumer delivers", receives(sub, "late", wait), true)
 	}
+	equal(t, "a durable consumer that the user cannot use delivers", receives(closed, "late", 300*time.Millisecond), false)
 	for _, nc := range []*nats.Conn{idle, other} {
 		must(t, nc.Flush())
 		equal(t, "reconnects", nc.Stats().Reconnects, 0)

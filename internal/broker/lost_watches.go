@@ -43,7 +43,7 @@ func (c *Client) noteClass(class Class) {
 // revokes reports whether a message is a delivery to a watch that the client's user may no longer open.
 func (c *Client) revokes(st *state, d *delivery, s *Sub) bool {
 	guard := st.account.broker.Guard
-	if st.identity.Former == nil || guard == nil || !d.msg.Class.paced() {
+	if st.identity.Former == nil || guard == nil {
 		return false
 	}
 	return strings.HasPrefix(d.msg.Reply, AckPrefix) && guard.Revokes(Recipient{c, st, s, d}, d.msg)
@@ -51,6 +51,13 @@ func (c *Client) revokes(st *state, d *delivery, s *Sub) bool {
 
 // Former returns the earlier permissions of the recipient's user; see Identity.Former.
 func (r Recipient) Former() []*auth.Permissions { return r.state.identity.Former }
+
+// Watches reports whether the message is certainly a delivery of an ephemeral consumer without acknowledgements. Other
+// servers say that only of ordered ones.
+func (r Recipient) Watches() bool {
+	d := r.delivery
+	return d.msg.Class.Resumable() || (d.msg.Class.paced() && !d.arrived)
+}
 
 // FromLeaf reports whether the message has arrived over one of this server's leaf connections.
 func (r Recipient) FromLeaf() bool { return r.delivery.from != nil && r.delivery.from.leaf }

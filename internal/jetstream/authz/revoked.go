@@ -26,8 +26,7 @@ func (g Guard) Revokes(to broker.Recipient, m *broker.Msg) bool {
 	now := clientIn(to.Client, a, g.Domain)
 	lost := func(before *auth.Permissions) bool { return w.lostRemotely(g, a, before, now.rights) }
 	if !to.FromLeaf() && g.Stores != nil && g.Stores(a.Name(), name) {
-		// Only an ordered consumer is certainly a watch. Another one may be durable, and its user only bind to it.
-		if now.creates(w) || (!m.Class.Resumable() && now.listed(m.Reply)) {
+		if now.creates(w) || (!to.Watches() && now.binds(w)) {
 			return false
 		}
 		lost = func(before *auth.Permissions) bool {
@@ -35,6 +34,8 @@ func (g Guard) Revokes(to broker.Recipient, m *broker.Msg) bool {
 			was.Client = to.Client
 			return was.creates(w)
 		}
+	} else if !m.Class.Resumable() && now.rights.AllowsByToken(m.Reply, "ACK") {
+		return false // A leaf connection does not say which consumers are watches. Only the others need that entry.
 	}
 	return slices.ContainsFunc(to.Former(), lost)
 }
@@ -56,6 +57,12 @@ func (c *Sender) creates(w watch) bool {
 	}
 	requests := w.requests()
 	return !c.denied(api.Prefix+requests[0]) && slices.ContainsFunc(requests[:], func(r string) bool { return c.listed(api.Prefix + r) })
+}
+
+// binds reports whether the sender may use the consumer although it exists already, as it would a durable one.
+func (c *Sender) binds(w watch) bool {
+	name := w.stream + "." + w.consumer
+	return c.listed(api.Prefix+"CONSUMER.INFO."+name) || c.listed(api.Prefix+"CONSUMER.MSG.NEXT."+name)
 }
 
 // lostRemotely decides for a bucket of another domain or account, whose API prefix a delivery does not show. The watch is
