@@ -66,7 +66,6 @@ type tail struct {
 
 	live     map[string]struct{} // the keys that have a value; empty with SkipDeletes
 	complete bool                // live includes the keys from before the watch began
-	stale    map[string]struct{} // while the watch starts over: the keys that it has not seen again
 }
 
 func (t *tail) handle(ctx context.Context, err error) {
@@ -101,7 +100,6 @@ func (t *tail) show(e *natskv.Entry) {
 	case !known:
 		t.live[strings.Clone(e.Key)] = struct{}{}
 	}
-	delete(t.stale, e.Key)
 	t.revision = e.Revision
 	entry := newEntry(t.bucket.Name, e)
 	entry.delta = e.Pending
@@ -112,12 +110,11 @@ func (t *tail) show(e *natskv.Entry) {
 
 func (t *tail) startOver(why string) {
 	t.notify(fmt.Sprintf("bucket %s %s, so the watch starts over with its current values", t.bucket.Name, why))
-	t.stale, t.complete, t.revision = maps.Clone(t.live), true, 0
+	t.live, t.complete, t.revision = map[string]struct{}{}, true, 0
 }
 
 // caughtUp handles the end of the initial values, or of those that a resume has missed.
 func (t *tail) caughtUp(ctx context.Context) {
-	t.showGone(t.stale)
 	if !t.started && !t.complete && !t.options.SkipDeletes && t.bucket.RemovesSilently() {
 		// Any key may expire during an outage, so learn those that the watch has not shown.
 		t.complete = t.list(ctx, func(e *natskv.Entry) {
@@ -128,7 +125,7 @@ func (t *tail) caughtUp(ctx context.Context) {
 		}) == nil
 	}
 	t.resumes++
-	t.started, t.failing, t.stale = true, outage{}, nil
+	t.started, t.failing = true, outage{}
 }
 
 // compare shows the keys that have gone without the watch's notice. A key with a marker is left to the watch.
