@@ -28,7 +28,7 @@ type terms struct {
 	// The pruner shares these. It polls an origin that reports no rules, because a request that is denied would delay the copy.
 	unreported atomic.Bool
 	polled     atomic.Pointer[api.OriginRules] // not yet taken by a turn
-	polledAt   atomic.Int64                    // when the last answered request was sent, in Unix nanoseconds
+	polledAt   atomic.Pointer[time.Time]       // when the last answered request was sent
 }
 
 // followsTerms reports whether a bucket copies a bucket.
@@ -101,7 +101,7 @@ func (c *copier) askForRules(pg *page) error {
 // outage is seldom outdated.
 func (p *pruner) pollRules() {
 	t, now := &p.c.terms, time.Now()
-	if p.c.hasError() && t.polledAt.Load() != 0 {
+	if p.c.hasError() && t.polledAt.Load() != nil {
 		p.rulesDue = now
 	}
 	if !t.unreported.Load() || p.c.hasError() || now.Before(p.rulesDue) {
@@ -109,7 +109,7 @@ func (p *pruner) pollRules() {
 	}
 	info := p.c.originInfo()
 	switch {
-	case info == nil && t.polledAt.Load() == 0:
+	case info == nil && t.polledAt.Load() == nil:
 		p.rulesDue = now.Add(pollBlind)
 	case info == nil:
 		p.rulesDue = now.Add(pollMin)
@@ -118,7 +118,7 @@ func (p *pruner) pollRules() {
 	default:
 		p.rulesDue = now.Add(min(max(cmp.Or(info.Config.MaxAge/10, pollMax), pollMin), pollMax))
 		t.polled.Store(new(api.RulesOf(&info.Config)))
-		t.polledAt.Store(now.UnixNano())
+		t.polledAt.Store(&now)
 		p.c.kick()
 	}
 }
@@ -127,7 +127,9 @@ func (p *pruner) pollRules() {
 // given time.
 func (c *copier) confirmedRules(back time.Time) bool {
 	if t := &c.terms; t.unreported.Load() {
-		return t.polledAt.Load() >= back.Add(outageSettles).UnixNano() && t.polled.Load() == nil && c.quiet()
+		at := t.polledAt.Load()
+		fresh := at != nil && at.Sub(back) >= outageSettles
+		return fresh && t.polled.Load() == nil && c.quiet()
 	}
 	return time.Since(back) >= outageSettles
 }
