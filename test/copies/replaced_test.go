@@ -81,7 +81,9 @@ func (o *origin) compareAfterRestore() error {
 	o.compare("lagging mirror of a restored origin", o.remote.bucket, want, current)
 	o.compare("lagging source of a restored origin", o.laggingSource(), want, want.sourced)
 	o.compareReaders(want)
-	if r := o.readers; r.bucket == o.bucket && r.command.noticeCount()+r.http.noticeCount() > 0 {
+	// An HTTP watch must be reset if keys may have gone without a marker during the restore.
+	silent := o.evicts() || ((o.TTL > 0 || o.KeyTTLs) && o.MarkerTTL == 0)
+	if r := o.readers; r.bucket == o.bucket && (r.command.noticeCount() > 0 || (r.http.noticeCount() > 0 && !silent)) {
 		o.fail("watches of a restored origin", fmt.Errorf("they were current, but kv watch had %d notices, and the HTTP watch %d",
 			r.command.noticeCount(), r.http.noticeCount()))
 	}
