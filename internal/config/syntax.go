@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -35,8 +34,6 @@ type source struct {
 	marked bool   // it had one
 	read   bool
 }
-
-var commentSyntax = regexp.MustCompile(`(?m)(^|\s)(#|//).*$`)
 
 // readSources reads a configuration file and all files that it includes. It skips unreadable files, because the parser
 // reports them later.

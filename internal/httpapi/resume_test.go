@@ -112,7 +112,8 @@ func TestWatchShowsAnExpiryOnce(t *testing.T) {
 	// The response ends when the bucket gets a TTL, so that the client resumes with a watch that sees expiries.
 	must(s.js.UpdateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", TTL: time.Second}))
 	edited := time.Now()
-	if awaitPurges(bufio.NewScanner(r.Body), 1); time.Since(edited) > 5*time.Second {
+	awaitPurges(bufio.NewScanner(r.Body), 1)
+	if time.Since(edited) > 5*time.Second {
 		t.Error("the watch has ended only for lack of heartbeats")
 	}
 	s.want(200, "", "PUT B/deleted 2")
