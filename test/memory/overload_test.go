@@ -4,9 +4,16 @@ package memory
 
 import (
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -84,6 +91,23 @@ func TestSlowClients(t *testing.T) {
 	}
 }
 
+// TLS keeps an encrypted copy of what the socket has not taken.
+func TestSlowClientsWithTLS(t *testing.T) {
+	effort.Long(t)
+	t.Parallel()
+	public, private, err := ed25519.GenerateKey(nil)
+	check(t, err)
+	template, file := &x509.Certificate{NotAfter: time.Now().AddDate(1, 0, 0)}, filepath.Join(t.TempDir(), "server.pem")
+	check(t, os.WriteFile(file, slices.Concat(
+		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: must(x509.CreateCertificate(rand.Reader, template, template, public, private))}),
+		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(private))}),
+	), 0o600))
+	s := startWith(t, 1, 256, fmt.Sprintf("allow_non_tls: true\ntls { cert_file: %q, key_file: %[1]q, timeout: 60 }", file))
+	o := s.fillLarge(jetstream.KeyValueConfig{}, s.servers[0])
+	o.urls["TLS"] = o.urls["NATS"]
+	o.runAll(t, "TLS", requestKinds)
+}
+
 // The clients' server has no replica, so it learns the size of a reply only when that has arrived.
 func TestSlowClientsWithoutReplica(t *testing.T) {
 	effort.Long(t)
@@ -155,6 +179,9 @@ func (o *overloaded) visit(ctx context.Context, t *testing.T, transport string, 
 	options := []nats.Option{nats.Timeout(patience), nats.FlusherTimeout(patience), nats.NoReconnect()}
 	if links != nil {
 		connections.DialContext, options = links.DialContext, append(options, nats.SetCustomDialer(links))
+	}
+	if transport == "TLS" {
+		options = append(options, nats.Secure(&tls.Config{InsecureSkipVerify: true}))
 	}
 	if transport == "HTTP" {
 		v.web = &http.Client{Transport: connections}
