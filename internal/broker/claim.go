@@ -7,9 +7,9 @@ import "time"
 // request, or its position in the stream. See waiting.go for the bounds.
 
 const (
-	// ReplyClaimMin is the size of the smallest single reply that is worth a claim. A smaller one takes less memory than
-	// its waiting request.
-	ReplyClaimMin = 2 << 10
+	// replyClaimMin is the size below which a single reply takes no more memory than its waiting request. It is declined
+	// only as a last resort, because the request may then be refused.
+	replyClaimMin = 2 << 10
 
 	// ClaimMin is the size from which every message needs a claim. A smaller one needs it only on a crowded server, and is
 	// granted to any connection without a backlog.
@@ -56,7 +56,7 @@ type Claim struct {
 // calls Release. Otherwise it must discard the data, and wait for Renew or call Defer.
 func (cl *Claim) Admit(a *Account, to string, data []byte) bool {
 	b := a.broker
-	if (cl.renewed && len(data) <= cl.size) || (len(data) < ClaimMin && !b.Crowded()) {
+	if (cl.renewed && len(data) <= cl.size) || b.affords(cl.Kind, len(data)) {
 		cl.clear()
 		return true
 	}
@@ -69,6 +69,14 @@ func (cl *Claim) Admit(a *Account, to string, data []byte) bool {
 	}
 	cl.clear()
 	return true
+}
+
+// affords reports whether a message may be sent whatever its connection's backlog.
+func (b *Broker) affords(kind ClaimKind, size int) bool {
+	if kind == ClaimReply && size < replyClaimMin {
+		return b.waiting.Load() <= b.WaitingMax/2*3
+	}
+	return size < ClaimMin && !b.Crowded()
 }
 
 // Renew reports whether the declined message, if there is one, would be admitted now. The caller then produces it again,

@@ -12,8 +12,8 @@ const (
 	// forwardedMin is how many gets each client may have in flight when the server's bound is reached.
 	forwardedMin = 16
 
-	// forwardedBytes is what a get counts for against Budget.Reads. It covers a reply below ReplyClaimMin.
-	forwardedBytes = ReplyClaimMin
+	// forwardedBytes is what a get counts for against Budget.Reads. It covers a reply below replyClaimMin.
+	forwardedBytes = replyClaimMin
 
 	// A client's gets are forgotten if none is answered for forwardedCheck, and otherwise after forwardedChecks of those.
 	forwardedCheck  = 2 * time.Second

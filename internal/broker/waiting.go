@@ -8,7 +8,8 @@ import "time"
 //	7/8  A large message waits until its connection has no backlog; see claim.go.
 //	1    The server is crowded. Large messages wait for memory, unless the connection keeps up. A consumer with a backlog
 //	     makes no deliveries, and a client with a backlog of small replies is not read.
-//	3/2  The reply to a get that another server has answered is replaced by an error, unless the connection keeps up.
+//	3/2  The smallest replies wait for a backlog too. The reply to a get that another server has answered is replaced by an
+//	     error, unless the connection keeps up.
 //	7/4  Large messages wait for every connection.
 //
 // Beyond Budget.Output, which is at least twice WaitingMax, a connection is closed if its backlog still grows. That leaves
@@ -104,7 +105,7 @@ func (c *Client) Backlogged() bool {
 func (c *Client) refusal(m *Msg) []byte {
 	b, size := c.broker, len(m.Data)
 	others := b.waiting.Load() - int64(size*max(c.out.relay.copies, 1)) // A local sender has reserved its own bytes.
-	if size < ReplyClaimMin || others <= b.WaitingMax/2*3 || b.Classifier == nil {
+	if size < replyClaimMin || others <= b.WaitingMax/2*3 || b.Classifier == nil {
 		return nil
 	}
 	status := b.Classifier.Refusal(m)

@@ -30,7 +30,7 @@ type replyRoom struct {
 
 // admit reports whether a reply may be sent now. Otherwise the call is repeated or refused later.
 func (c *call) admit(reply []byte) bool {
-	if len(reply) < broker.ReplyClaimMin || c.refused || !c.repeatable() || c.room.claim.Admit(c.account.broker, c.reply, reply) {
+	if c.refused || !c.repeatable() || c.room.claim.Admit(c.account.broker, c.reply, reply) {
 		return true
 	}
 	c.room.end()

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -86,7 +85,7 @@ func (g *get) single(s *stream.Stream, msg *storage.Message, ok bool, err error)
 		}
 		msg.Header = header.WithOperation(msg.Header)
 	}
-	if ok && len(msg.Data) >= broker.ReplyClaimMin && !g.admit(msg.Data) {
+	if ok && !g.admit(msg.Data) {
 		return false
 	}
 	g.one(msg, ok, err, g.noHeaders)
