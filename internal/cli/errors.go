@@ -131,6 +131,8 @@ func ExitCode(err error) int {
 		return ExitOK
 	case natskv.NoResponders(err): // The server ignored an extension request.
 		return ExitUnavailable
+	case natskv.Shed(err):
+		return ExitUnavailable
 	}
 	return ExitGeneral
 }

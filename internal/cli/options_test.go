@@ -201,6 +201,8 @@ func TestExitCodes(t *testing.T) {
 		{api(400, 10071), ExitConflict},
 		{api(400, 10164), ExitConflict},
 		{api(503, 10008), ExitUnavailable},
+		{api(429, 10167), ExitUnavailable},
+		{api(429, 10210), ExitUnavailable},
 		{api(503, 10039), ExitAuth},
 		{api(400, 10077), ExitGeneral},
 		{api(404, 10059), ExitNotFound},

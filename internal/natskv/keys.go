@@ -110,5 +110,7 @@ func (b *Bucket) DeleteKeys(ctx context.Context, filter string, req api.DeleteKe
 // request sends a request about the keys that match a filter.
 func (b *Bucket) request(ctx context.Context, kind, filter string, req, reply any) error {
 	stream := b.Info.Config.Name
-	return b.js.Extension(ctx, kind+stream+"."+b.readPrefix+filter, stream, req, reply)
+	return b.js.whileBusy(ctx, func() error {
+		return b.js.Extension(ctx, kind+stream+"."+b.readPrefix+filter, stream, req, reply)
+	})
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -149,11 +148,7 @@ func (b *Bucket) commit(ctx context.Context, batch []member) (revision uint64, e
 			return 0, nats.ErrMaxPayload
 		}
 	}
-	// Other connections of the same user may have all its slots for a moment, or the server may be short of memory.
-	crowded := func(err error) bool {
-		return HasCode(err, api.ErrAtomicTooManyInflight.ErrCode, api.ErrTooManyRequests.ErrCode)
-	}
-	_ = Retry{While: crowded, Until: time.Now().Add(b.js.Timeout())}.Do(ctx, func() error { // err stays definite if ctx ends.
+	err = b.js.whileBusy(ctx, func() (err error) {
 		revision, err = reroute(ctx, b.js, writesKey, func() (uint64, error) { return b.sendBatch(ctx, messages) })
 		return err
 	})
