@@ -62,6 +62,7 @@ var inventory = []struct {
 	{"a pedantic create", "KV_", "", request("CREATE", `"pedantic":true`), 3, 1},
 
 	{"our Python package creates", "KV_", "py package $B", nil, 3, 1},
+	{"our Python package creates with one", "KV_", "py package-one $B", nil, 1, 1},
 	{"our JavaScript package creates", "KV_", "js package $B", nil, 3, 1},
 	{"our JavaScript package creates with one", "KV_", "js package-one $B", nil, 1, 1},
 

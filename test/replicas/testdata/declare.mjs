@@ -9,7 +9,7 @@ const [way, name] = process.argv.slice(2);
 const [url] = process.env.NATS_URL.split(",");
 if (way.startsWith("package")) {
   const client = await connectPackage(url);
-  await client.bucket(name, { create: way === "package-one" ? { replicas: 1 } : true });
+  await client.bucket(name, way === "package-one" ? { create: true, replicas: 1 } : { create: true });
   await client.close();
 } else {
   const nc = await connect({ servers: url });

@@ -11,9 +11,9 @@ import cleatkv
 
 async def main(way: str, name: str) -> None:
     url = os.environ["NATS_URL"].split(",")[0]
-    if way == "package":
+    if way.startswith("package"):
         async with cleatkv.connect(url) as client:
-            await client.bucket(name, create=True)
+            await client.bucket(name, create=True, **({"replicas": 1} if way == "package-one" else {}))
         return
     nc = await nats.connect(url)
     js = nc.jetstream(timeout=30)
