@@ -93,7 +93,10 @@ class LateWriteTest(ServerTest):
     async def test_concurrent_puts_of_a_key_keep_their_order(self) -> None:
         await self.put("ordered", "old")
         async with lock(self.nc, "py", "lock.ordered", ttl=LONG) as held:
-            revisions = await asyncio.gather(*(held.put("ordered", str(i)) for i in range(20)))
+            puts = [asyncio.ensure_future(held.put("ordered", str(i))) for i in range(20)]
+            await asyncio.sleep(0)
+            puts.pop(18).cancel()  # Its successor must still wait for the earlier ones.
+            revisions = await asyncio.gather(*puts)
         self.assertEqual(revisions, sorted(revisions))
         self.assertEqual(await self.get("ordered"), b"19")
 

@@ -31,9 +31,9 @@ from ._values import UNSET, Duration, Leased, encode, expected, lifetime, timeou
 VALUE_BYTES_MAX = 4096
 REVISIONS_MAX = 1024
 
-# How long a block waits for its release, which continues in the background. After Ctrl-C, the process may be about to
-# end, and a blocking waiter first needs a new socket.
-RELEASE_WAIT, WITHDRAWAL_WAIT = 5.0, 0.25
+# How long a block waits for its release, which continues in the background. A timeout should hardly be exceeded. After
+# Ctrl-C, the process may be about to end, and a blocking waiter first needs a new socket.
+RELEASE_WAIT, WITHDRAWAL_WAIT, TIMED_OUT_WAIT = 5.0, 0.5, 0.25
 
 
 class Lock:
@@ -45,7 +45,7 @@ class Lock:
         self._threads = BlockThreads() if contender.bucket.io.task() else None  # A blocking block awaits its own.
         self._hold = Hold(contender, grant)
         self._revisions: dict[str, int] = {}  # of recent puts, which saves the next put of a key one request
-        self._last_puts: dict[str, Flag] = {}  # by key, while in flight; they keep the puts of a key in order
+        self._puts: dict[str, list[Flag]] = {}  # those in progress, by key; they are stored in this order
 
     @property
     def held(self) -> bool:
@@ -84,16 +84,18 @@ class Lock:
         limit, done, mutex = bucket.limit(timeout), bucket.io.flag(), bucket.io.local().mutex
         end = monotonic() + limit
         with mutex:
-            previous, self._last_puts[key] = self._last_puts.get(key), done
+            puts = self._puts.setdefault(key, [])
+            puts.append(done)
         try:
-            if previous:
-                await previous.wait(limit)
+            while monotonic() < end and (previous := _before(done, puts)):
+                await previous.wait(end - monotonic())
             reply = await self._put(write, end, limit)
         finally:
-            done.set()
             with mutex:
-                if self._last_puts.get(key) is done:
-                    del self._last_puts[key]
+                puts.remove(done)
+                if not puts:
+                    del self._puts[key]
+            done.set()
         if "error" in reply:
             raise bucket.failure(f"write {key}", reply)
         if len(self._revisions) >= REVISIONS_MAX:
@@ -144,6 +146,12 @@ class Lock:
                 raise self._hold.loss()
             attempts += 1
             revision = actual_revision(reply) if attempts < GUARDED_ATTEMPTS else None
+
+
+def _before(put: Flag, puts: list[Flag]) -> Flag | None:
+    queue = puts.copy()  # Other threads change it.
+    index = queue.index(put)
+    return queue[index - 1] if index else None
 
 
 def lock(
@@ -208,6 +216,8 @@ async def _block(contender: Contender, limit: float, value: str, once: bool) -> 
         interrupted = isinstance(error, Lost | TimeoutError) or not isinstance(error, Exception)
         if isinstance(error, KeyboardInterrupt | SystemExit):
             wait = RELEASE_WAIT
+        elif isinstance(error, Timeout) and not held:
+            wait = TIMED_OUT_WAIT
         raise
     finally:
         # An interrupted block has not waited for its threads, even if it has caught the cancellation.

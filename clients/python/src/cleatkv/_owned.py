@@ -125,7 +125,7 @@ class Owned(Shared):
                 began = monotonic()
                 await self._serve(line)
             except Exception as error:
-                if isinstance(error, Error) and not self._connects:
+                if self.is_closed or (isinstance(error, Error) and not self._connects):
                     self._closed = True
                     return
                 self.dialer.failure = error
@@ -137,8 +137,8 @@ class Owned(Shared):
         loop, lines, won = asyncio.get_running_loop(), list[Line](), LOOP.flag()
 
         def receive(line: Line) -> None:
-            loop.call_soon_threadsafe(won.set)
             lines.append(line)
+            loop.call_soon_threadsafe(won.set)
 
         race = self._race = Race(self.dialer, receive)
         reported = self.dialer.failure

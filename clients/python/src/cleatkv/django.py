@@ -43,7 +43,7 @@ class _UnreadSession(MutableMapping[str, Any]):
     Django's session engine takes any exception from `get` for a missing session, which would log the user out.
     """
 
-    def __init__(self, error: cleatkv.Error) -> None:
+    def __init__(self, error: Exception) -> None:
         self._error = error
 
     def _fail(self, *_: object) -> NoReturn:
@@ -59,7 +59,7 @@ class Cache(BaseCache):  # type: ignore[misc]
         super().__init__(params)
         self._store = Store(location, "django", params.get("OPTIONS", {}))
         # The session that was read last, and its revision or the error. Django reads one right before it saves it.
-        self._session: tuple[str, int | cleatkv.Error] | None = None
+        self._session: tuple[str, int | Exception] | None = None
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         name = self._name(key, version)
@@ -164,16 +164,16 @@ class Cache(BaseCache):  # type: ignore[misc]
     def _get_session(self, name: str, default: Any) -> Any:
         try:
             entry = self._store.use(lambda b: b.entry(name))
-        except cleatkv.Error as error:
+        except Exception as error:
             self._session = name, error
             return _UnreadSession(error)
         self._session = (name, entry.revision) if entry else None
         return _load(entry.value) if entry else default
 
 
-def _save_session(name: str, data: bytes, ttl: int | None, read: int | cleatkv.Error, bucket: Bucket) -> None:
+def _save_session(name: str, data: bytes, ttl: int | None, read: int | Exception, bucket: Bucket) -> None:
     """Replace a session that still exists. So neither a slow request nor a hung server's late write undoes a logout."""
-    if isinstance(read, cleatkv.Error):
+    if isinstance(read, Exception):
         raise read
 
     def replace(tx: Transaction) -> None:
