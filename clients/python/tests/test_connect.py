@@ -264,18 +264,29 @@ class ReconnectTest(ServerTest):
             await client.close()
         self.assertTrue(client.nc.is_closed)
 
-    async def test_close_reports_messages_that_a_reconnect_has_lost(self):
-        relay = Relay(self)
-        client = await cleatkv.connect(relay.url, timeout=30, error_cb=ignore, **ADMIN)
-        await client.nc.flush()
-        relay.hung = True
-        await client.nc.publish("events")
-        await asyncio.sleep(0.05)
-        relay.reset()
-        relay.hung = False
-        await until(lambda: client.nc.stats["reconnects"])
-        with self.assertRaises(OutcomeUnknown):
-            await client.close()
+    async def test_messages_that_a_reconnect_may_have_lost_are_reported(self):
+        for closing in True, False:
+            relay, errors = Relay(self), []
+
+            async def note(error, errors=errors):
+                errors.append(type(error))
+
+            client = await cleatkv.connect(relay.url, timeout=30, error_cb=note, **ADMIN)
+            await client.nc.flush()
+            relay.hung = True
+            await client.nc.publish("events")
+            await asyncio.sleep(0.05)
+            relay.reset()
+            relay.hung = False
+            if closing:
+                with self.assertRaises(OutcomeUnknown):
+                    await client.close()
+            else:
+                await until(lambda nc=client.nc: nc.stats["reconnects"] and nc.is_connected)
+                await client.nc.publish("events")
+                await client.nc.flush()
+                await client.close()
+            self.assertIn(OutcomeUnknown, errors)
 
     async def test_drain_closes_the_client(self):
         for used in False, True:

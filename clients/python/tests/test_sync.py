@@ -75,22 +75,26 @@ class SyncTest(unittest.TestCase):
         self.assertRaisesRegex(TypeError, "async", self.b.update, work)
         self.assertRaisesRegex(TypeError, "async", self.b.get_or_set, "k", work)
 
-    def test_threads_share_a_lock_and_a_view(self):
-        b = self.connect(os.environ["NATS_URL"]).bucket(self.name)
-
+    def test_threads_share_a_lock(self):
         def count(_):
-            with b.lock("lock", ttl=LONG) as held:
-                number = int(b.get("a") or 0) + 1
-                held.update(lambda tx: [tx.put(key, str(number)) for key in "abcdefgh"])
+            with self.b.lock("lock", ttl=LONG) as held:
+                held.put("n", str(int(self.b.get("n") or 0) + 1))
 
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(count, range(40)))
+        self.assertEqual(self.b.get("n"), b"40")
+
+    def test_view_shows_no_part_of_a_transaction_to_another_thread(self):
+        writer = self.program("""
+for number in range(1, 11):
+    b.put_many({str(i): str(number) for i in range(1000)})
+""")
         self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
         sys.setswitchinterval(1e-5)
-        with b.view("*") as view, ThreadPoolExecutor(8) as pool:
-            done = [pool.submit(count, i) for i in range(40)]
-            while not all(future.done() for future in done):
-                first, last = int(view.get("a") or 0), int(view.get("h") or 0)
-                self.assertLessEqual(first, last)
-        self.assertEqual(([future.result() for future in done], b.get("h")), ([None] * 40, b"40"))
+        with self.connect(os.environ["NATS_URL"]).bucket(self.name).view() as view:
+            while (first := int(view.get("0") or 0)) < 10 and not writer.poll():
+                self.assertLessEqual(first, int(view.get("999") or 0))
+        self.assertEqual(first, 10)
 
     def test_lock_is_renewed_and_its_loss_is_reported(self):
         with self.assertRaises(cleatkv.Lost), self.b.lock("lock", ttl=3) as held, self.b.lease(3) as lease:
@@ -109,13 +113,15 @@ class SyncTest(unittest.TestCase):
                 pass
 
         for error in TimeLimit, TimeoutError, KeyboardInterrupt:
+            self.b = self.connect(self.relay.url).bucket(self.name)  # It has one socket.
             for call in lambda: self.b.get("a"), lambda: self.b.put("a", "a"):
-                self.relay.hung = True
+                self.relay.hung, connections = True, self.relay.connections
                 with self.assertRaises(error) as raised, alarm(0.05, error):
                     call()
                 self.assertIs(type(raised.exception), error)
                 self.relay.hung = False
-                self.assertEqual(self.b.get("b"), b"b")  # The late reply must not reach it.
+                self.assertEqual(self.b.get("b"), b"b")
+                self.assertGreater(self.relay.connections, connections)  # The socket may have lost a part of a message.
             with self.b.lock("lock", ttl=LONG), self.assertRaises(error), alarm(0.2, error):
                 wait_for_lock()
 

@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import suppress
-from math import inf
 from time import monotonic
 from typing import Any
 from urllib.parse import ParseResult, urlparse
@@ -21,6 +20,8 @@ from ._transport import Refused, Unavailable
 PING_INTERVAL = 10
 RECONNECT_PAUSE = 0.25
 
+_UNCONFIRMED = "the server has not confirmed all messages that were published through client.nc"
+
 
 class Companion(PersistentClient):
     """Its first use opens it. Until then, it reports the state of the client's own connection.
@@ -38,7 +39,7 @@ class Companion(PersistentClient):
         self.__epoch = 1  # of the link's socket that it has last followed
         self.__reconnects = 0  # its own, when the link was last connected
         self.__published = self.__confirmed = 0
-        self.__lost_at = -inf  # when it has last lost its socket with unconfirmed messages
+        self.__doubted = 0  # the messages up to this one may have been lost with a socket
         link.ticked = self.__follow
 
     @property
@@ -108,7 +109,7 @@ class Companion(PersistentClient):
             finally:
                 await link.close()
         if not delivered:
-            raise OutcomeUnknown("the server has not confirmed all messages that were published through client.nc")
+            raise OutcomeUnknown(_UNCONFIRMED)
 
     async def report(self, error: Exception) -> None:
         if self.__link.connected:  # Otherwise, the link reports the same outage.
@@ -162,7 +163,8 @@ class Companion(PersistentClient):
         if self.__confirming:
             self.__confirming.cancel()
         if self.__confirmed < self.__published and not self.is_closed:
-            self.__lost_at = monotonic()
+            self.__doubted = self.__published
+            self.__link.report(OutcomeUnknown(f"the connection was lost; {_UNCONFIRMED}"))
 
     def __follow(self) -> None:
         link, target = self.__link, self.__link.target
@@ -198,14 +200,14 @@ class Companion(PersistentClient):
                 self.__confirmed = published
 
     async def __deliver(self) -> bool:
-        """A loss counts only if it is recent. Core NATS may lose messages in any failover of a long-running program."""
-        began, timeout = monotonic(), self.__link.timeout
+        """A failover that was over before the close does not count. It has been reported, and is usual in core NATS."""
+        end, reported = monotonic() + self.__link.timeout, self.__doubted if self.is_connected else self.__confirmed
         if self.is_closed:
             return True
-        while self.__confirmed < self.__published and monotonic() < began + timeout and not self.is_closed:
+        while self.__confirmed < self.__published and monotonic() < end and not self.is_closed:
             self.__start_confirming()
             await asyncio.sleep(0.005)
-        return self.__confirmed == self.__published and self.__lost_at < began - timeout
+        return self.__confirmed == self.__published and self.__doubted <= reported
 
     async def __shut(self) -> None:
         if not self.__opening:
