@@ -130,7 +130,9 @@ class DjangoTest(AdapterTest):
         stale["visits"] = 1
         self.relay.hung = True
         session, began = SessionStore(key), time.monotonic()
-        self.assertRaises(cleatkv.Timeout, session.get, "user")
+        with self.assertRaises(cleatkv.Timeout) as raised:
+            session.get("user")
+        self.assertNotIn(key, str(raised.exception))
         self.assertLess(time.monotonic() - began, 2.5)
         self.assertEqual(session.session_key, key)
         self.assertRaises(cleatkv.Timeout, pickle.dumps, session._session)

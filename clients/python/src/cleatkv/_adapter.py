@@ -19,11 +19,13 @@ TTL_MAX = 100 * 365 * 86400
 SETTINGS: cleatkv.BucketSettings = {"retain": 0, "compact_after": timedelta(hours=1)}
 
 
-def encode_key(text: str) -> str:
+def encode_key(text: str, secret: bool = False) -> str:
     """Return a key for any text. A hash has two tokens, so it differs from every other result."""
     data = text.encode(errors="surrogatepass")
     encoded = cleatkv.key(data)
-    return encoded if len(encoded) <= KEY_MAX else cleatkv.key("sha256", hashlib.sha256(data).hexdigest())
+    if secret or len(encoded) > KEY_MAX:
+        return cleatkv.key("sha256", hashlib.sha256(data).hexdigest())
+    return encoded
 
 
 def whole_ttl(seconds: float) -> int:

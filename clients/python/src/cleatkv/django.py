@@ -154,7 +154,9 @@ class Cache(BaseCache):  # type: ignore[misc]
         await sync_to_async(self.delete_many)(keys, version)
 
     def _name(self, key: Any, version: int | None) -> str:
-        return encode_key(self.make_and_validate_key(key, version=version))
+        """A session's id is hashed, because errors name their key, and end up in logs."""
+        secret = isinstance(key, str) and key.startswith(SESSIONS)
+        return encode_key(self.make_and_validate_key(key, version=version), secret)
 
     def _ttl(self, timeout: Any) -> int | None:
         """Return None for a key that never expires, and 0 for one that has expired already."""
