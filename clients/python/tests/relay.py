@@ -63,10 +63,10 @@ class Relay:
     def _copy(self, source, target, outbound):
         with suppress(OSError):
             while data := source.recv(65536):
-                while self.hung:
-                    time.sleep(0.01)
                 if outbound:
                     self.sent += data
+                while self.hung:
+                    time.sleep(0.01)
                 target.sendall(data)
         with suppress(OSError):
             target.shutdown(socket.SHUT_WR)

@@ -5,6 +5,7 @@ import inspect
 import json
 import math
 import os
+import re
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,7 @@ from datetime import timedelta
 
 from relay import Relay
 from support import LONG, ServerTest
-from test_client import ignore
+from test_client import ignore, until
 
 import cleatkv
 import cleatkv.sync
@@ -386,6 +387,26 @@ class CallsTest(ServerTest):
 
         self.assertEqual(sorted(await self.at_once(150, pay)), list(range(1, 151)))
         self.assertLess(len(runs), 3 * 150)
+
+    async def test_write_takes_its_late_reply_on_the_next_socket(self):
+        """A server that stops forwards it, but only once all inboxes of the old socket are back."""
+        relay = self.relay
+        await self.enter(self.b.view())
+        inboxes = re.findall(rb"\nSUB (\S+)", relay.sent)
+        await do(self.b.get("k"))  # The view has taken the pool's socket.
+        relay.hung = True
+        put = self.b.put
+        write = asyncio.ensure_future(asyncio.to_thread(put, "late", "v") if self.blocking else put("late", "v"))
+        await until(lambda: b".late " in relay.sent)
+        reply, before = re.search(rb"\.late (\S+)", relay.sent)[1], len(relay.sent)
+        relay.reset()
+        relay.hung = False
+        for inbox in [reply.rpartition(b".")[0] + b".*"] if self.blocking else inboxes:
+            await until(lambda inbox=inbox: b"SUB " + inbox in relay.sent[before:])
+        while not write.done():
+            await self.admin.publish(reply.decode(), b'{"seq":77}')
+            await asyncio.sleep(0.02)
+        self.assertEqual(await write, 77)
 
     async def test_stored_headers_are_data(self):
         headers = {"Cleat-Isolated": "1", "Status": "503"}
