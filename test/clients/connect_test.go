@@ -45,10 +45,14 @@ func TestSlowDNS(t *testing.T) {
 	const inside = "CLEAT_TEST_NAMESPACES"
 	if os.Getenv(inside) == "" {
 		programs(t) // Only this process can report a skip.
-		if err := exec.Command("unshare", "-rnm", "true").Run(); err != nil {
-			t.Skip("user namespaces are not available: ", err)
+		namespaces := "-nm"
+		if os.Geteuid() != 0 {
+			namespaces = "-rnm"
 		}
-		cmd := exec.Command("unshare", "-rnm", os.Args[0], "-test.run=^TestSlowDNS$", fmt.Sprint("-test.short=", testing.Short()),
+		if err := exec.Command("unshare", namespaces, "true").Run(); err != nil {
+			t.Skip("namespaces are not available: ", err)
+		}
+		cmd := exec.Command("unshare", namespaces, os.Args[0], "-test.run=^TestSlowDNS$", fmt.Sprint("-test.short=", testing.Short()),
 			"-programs="+*only)
 		cmd.Env = append(os.Environ(), inside+"=1")
 		_, err := process.Output(cmd)

@@ -403,6 +403,7 @@ class CallsTest(ServerTest):
         relay.hung = False
         for inbox in [reply.rpartition(b".")[0] + b".*"] if self.blocking else inboxes:
             await until(lambda inbox=inbox: b"SUB " + inbox in relay.sent[before:])
+        await asyncio.sleep(0.25)  # A read would have failed by now.
         while not write.done():
             await self.admin.publish(reply.decode(), b'{"seq":77}')
             await asyncio.sleep(0.02)
