@@ -94,7 +94,7 @@ func (c Client) warnOfLifetimes(ctx context.Context, b *natskv.Bucket, puts []ov
 	}
 	rules, warnings := RulesOf(origin), 0
 	for i := range puts {
-		if change := puts[i].lifetimeChange(rules); change != "" {
+		if change := puts[i].lifetimeWarning(rules); change != "" {
 			warnings++
 			if warnings <= lifetimeWarningsMax {
 				c.Warn("key " + puts[i].prior.Key + " " + change)
@@ -122,8 +122,8 @@ func (w *Writer) WarnOfZeroTTL(ctx context.Context, key string) {
 	w.client.Warn(text)
 }
 
-// lifetimeChange describes the put's side effect on its key, or returns "".
-func (o *overwrite) lifetimeChange(rules LifetimeRules) string {
+// lifetimeWarning describes the put's side effect on its key, or returns "".
+func (o *overwrite) lifetimeWarning(rules LifetimeRules) string {
 	was, is := lifetimeOf(&o.prior), o.effect(rules)
 	switch {
 	case is.Session != "":

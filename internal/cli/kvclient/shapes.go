@@ -107,7 +107,7 @@ func (w *Writer) warnOfTypes(ctx context.Context, values keyfile.Keys) {
 		}
 	}
 	reads := slices.Collect(maps.Values(wanted))
-	w.readPriors(ctx, reads)
+	_ = w.readPriors(ctx, reads) // A failure costs only the warning.
 	shapes := keyfile.Keys{}
 	for _, r := range reads {
 		if r.prior.Exists() {
