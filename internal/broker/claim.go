@@ -190,6 +190,8 @@ func (c *Client) flushIfFilled() {
 func (c *Client) backlogged(s *Sub, kind ClaimKind, short, queued bool) bool {
 	o := &c.out
 	switch {
+	case kind != ClaimDelivery && o.bytes > o.limit/4: // Even a fast reader can request more at once than max_pending allows.
+		return true
 	case !short:
 		slowReader := kind == ClaimReply && !c.leaf && o.relay.copies == 0 && !o.keepsUp()
 		return slowReader && (queued || o.backlog() > replyBacklogMax)
