@@ -24,6 +24,11 @@ func (b *Bucket) Touch(ctx context.Context, key string, options ...TouchOption) 
 		touched, err = b.touches.Touch(ctx, key, q)
 		return err
 	}
+	window, replied := natskv.Shared[replyWindow](b.api.Conn()), 0
+	if err := window.enter(ctx, int(b.api.Conn().MaxPayload())); err != nil {
+		return Entry{}, failed("touch "+key, err)
+	}
+	defer func() { window.leave(replied) }()
 	var err error
 	switch s := settingsOf(options); {
 	case !s.hasTTL:
@@ -37,5 +42,6 @@ func (b *Bucket) Touch(ctx context.Context, key string, options ...TouchOption) 
 	if err != nil {
 		return Entry{}, failed("touch "+key, err)
 	}
+	replied = len(key) + len(touched.Value)
 	return Entry{Key: key, Value: touched.Value, Revision: touched.Revision, Created: touched.Created}, nil
 }
