@@ -389,7 +389,7 @@ class CallsTest(ServerTest):
         self.assertLess(len(runs), 3 * 150)
 
     async def test_write_takes_its_late_reply_on_the_next_socket(self):
-        """A server that stops forwards it, but only once all inboxes of the old socket are back."""
+        """A server that stops forwards it; 0.13 does so only once all inboxes of the old socket are back."""
         relay = self.relay
         await self.enter(self.b.view())
         inboxes = re.findall(rb"\nSUB (\S+)", relay.sent)

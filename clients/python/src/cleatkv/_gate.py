@@ -9,7 +9,7 @@ from ._transport import Delivery, Lane, Unavailable
 # A server disconnects a client that has 64 MiB of unread replies.
 REPLY_BYTES_MAX = 32 << 20
 
-# A server that stops keeps 1,024 late replies of a client, so the limits of a bucket's lanes add up to less.
+# A stopping server of 0.13 keeps 1,024 late replies of a client, so the limits of a bucket's lanes add up to less.
 ACKS_MAX = 512
 
 # The limit for values assumes the largest ones. While replies are small, it grows up to this factor.
