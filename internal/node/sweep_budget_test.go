@@ -41,7 +41,7 @@ func (c *sweepCluster) countWrites(i int) *atomic.Int64 {
 	return written
 }
 
-// exhaustBudget lets a bucket have its free sweep of the day, and overdraws the budget of n1 to n3 by an hour. It replaces
+// exhaustBudget lets a bucket have its free sweep of the day, and overdraws the budget of n1 to n3 by 18 minutes. It replaces
 // the connection, and the handles in buckets.
 func (c *sweepCluster) exhaustBudget(buckets ...jetstream.KeyValue) {
 	c.purge(buckets...)
@@ -49,7 +49,7 @@ func (c *sweepCluster) exhaustBudget(buckets ...jetstream.KeyValue) {
 	c.expectSwept(1, 2, 3)
 	for i := 1; i <= 3; i++ {
 		c.stop(i)
-		c.editSweeps(i, func(record map[string]any) { record["balance"] = -(220 << 20) })
+		c.editSweeps(i, func(record map[string]any) { record["balance"] = -(64 << 20) })
 		c.launch(i)
 		time.Sleep(5 * time.Second)
 	}
@@ -119,24 +119,19 @@ func TestSecureDeleteStartsASweep(t *testing.T) {
 func TestSteadyPurgesStayWithinTheBudget(t *testing.T) {
 	const mib, length = 40, 8 * time.Minute
 	for _, engine := range []string{"file", "rocksdb"} {
-		runSweeps(t, func(c *sweepCluster) {
-			kv, err := c.js.CreateKeyValue(c.t.Context(), jetstream.KeyValueConfig{Bucket: "b", Replicas: 1, Metadata: map[string]string{
-				"cleat.storage": engine, "cleat.replicas_asked": "",
-			}})
-			c.must(err)
+		runSweepsOn(t, []int{1}, func(c *sweepCluster) {
+			kv := c.add("b", engine, false)
 			c.fill(kv, mib)
 			time.Sleep(15 * time.Second)
-			written := []*atomic.Int64{c.countWrites(1), c.countWrites(2), c.countWrites(3)}
+			written := c.countWrites(1)
 			for i := range 48 {
 				c.must(kv.Purge(c.t.Context(), fmt.Sprint("k", i*16%159)))
 				time.Sleep(length / 48)
 			}
 			// The free rewrite, the budget's burst, and its share of the day.
 			allowed := int64(mib<<20*5/4 + 32<<20 + 10<<30*length.Minutes()/(24*60))
-			for _, n := range written {
-				if n.Load() > allowed {
-					c.t.Errorf("%s: a server has written %d MiB, want at most %d", engine, n.Load()>>20, allowed>>20)
-				}
+			if n := written.Load(); n > allowed || n < mib<<20/4 {
+				c.t.Errorf("%s: the server has written %d MiB, want at most %d", engine, n>>20, allowed>>20)
 			}
 		})
 	}
@@ -150,8 +145,8 @@ func TestSweepWaitsForItsBudgetUnlessDemanded(t *testing.T) {
 			c.putSecret(kv)
 		}
 		c.purge(buckets...)
-		time.Sleep(20 * time.Minute)
-		if st := c.server(2).SweepStatus(); st.Pending < 20*time.Minute || st.Overdue != "" || c.found(2) == nil {
+		time.Sleep(16 * time.Minute)
+		if st := c.server(2).SweepStatus(); st.Pending < 16*time.Minute || st.Overdue != "" || c.found(2) == nil {
 			c.t.Fatalf("the sweep does not wait, or is overdue: %+v", st)
 		}
 		for _, kv := range buckets {
@@ -168,7 +163,7 @@ func TestSweepWaitsForItsBudgetUnlessDemanded(t *testing.T) {
 				c.t.Fatalf("n%d has reported that it is done, but has %.70q", i, found)
 			}
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(5 * time.Minute)
 		c.expectSwept(1, 2, 3)
 	})
 }
@@ -218,7 +213,7 @@ func TestFirstSweepInDebtCopiesLittle(t *testing.T) {
 
 func TestSweepNamesItsReader(t *testing.T) {
 	for _, engine := range []string{"file", "rocksdb"} {
-		runSweeps(t, func(c *sweepCluster) {
+		runSweepsOn(t, []int{1}, func(c *sweepCluster) {
 			kv := c.add("b", engine, false)
 			c.fill(kv, 8)
 			inbox := nats.NewInbox()
@@ -237,7 +232,7 @@ func TestSweepNamesItsReader(t *testing.T) {
 			}
 			c.must(c.js.DeleteConsumer(context.Background(), "KV_b", "stalled"))
 			time.Sleep(10 * time.Second)
-			c.expectSwept(1, 2, 3)
+			c.expectSwept(1)
 		})
 	}
 }

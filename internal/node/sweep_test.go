@@ -19,11 +19,12 @@ import (
 	"github.com/cleatkv/cleat/test/residue"
 )
 
-// sweepCluster has three servers with the timing of production. Its client is connected to n1.
+// sweepCluster has servers with the timing of production. Its client is connected to n1.
 type sweepCluster struct {
 	*testCluster
 	js      jetstream.JetStream
 	secrets []string
+	servers []int
 }
 
 const (
@@ -31,10 +32,12 @@ const (
 	sweepPromised = 80 * time.Second
 )
 
-func runSweeps(t *testing.T, test func(*sweepCluster)) {
+func runSweeps(t *testing.T, test func(*sweepCluster)) { runSweepsOn(t, []int{1, 2, 3}, test) }
+
+func runSweepsOn(t *testing.T, servers []int, test func(*sweepCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &sweepCluster{testCluster: newTestCluster(t)}
-		for i := 1; i <= 3; i++ {
+		c := &sweepCluster{testCluster: newTestCluster(t), servers: servers}
+		for _, i := range servers {
 			c.disks[i] = simfs.New(uint64(i), simfs.Strict)
 			c.launch(i)
 		}
@@ -44,7 +47,13 @@ func runSweeps(t *testing.T, test func(*sweepCluster)) {
 	})
 }
 
-func (c *sweepCluster) launch(i int) { c.start(i, fmt.Sprintf(sweepConfig, i), 1, 2, 3) }
+func (c *sweepCluster) launch(i int) {
+	routes := c.servers
+	if len(routes) == 1 {
+		routes = nil
+	}
+	c.start(i, fmt.Sprintf(sweepConfig, i), routes...)
+}
 
 func (c *sweepCluster) must(err error) {
 	c.t.Helper()
@@ -61,7 +70,7 @@ func (c *sweepCluster) server(i int) *cluster.Cluster {
 // add creates a bucket with the key "kept", and a secret under "password" that only a decompressing search finds.
 func (c *sweepCluster) add(name, engine string, window bool) jetstream.KeyValue {
 	c.t.Helper()
-	cfg := jetstream.KeyValueConfig{Bucket: name, Replicas: 3, History: 2, Compression: engine == "file", Metadata: map[string]string{}}
+	cfg := jetstream.KeyValueConfig{Bucket: name, Replicas: len(c.servers), History: 2, Compression: engine == "file", Metadata: map[string]string{}}
 	if engine == "memory" {
 		cfg.Storage = jetstream.MemoryStorage
 	} else {

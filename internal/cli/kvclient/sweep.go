@@ -95,7 +95,7 @@ func listSweeps(replicas []api.ReplicaSweep) string {
 			state = "done"
 		case r.Delay != "":
 			state = r.Delay
-		case r.WrittenBytes > 0:
+		case r.WrittenBytes > 0 && r.WrittenBytes < r.MaxBytes:
 			state = fmt.Sprintf("%s of at most %s rewritten", cli.Bytes(uint64(r.WrittenBytes)), cli.Bytes(uint64(r.MaxBytes)))
 		}
 		parts = append(parts, fmt.Sprintf("%s (%s)", r.Server, state))

@@ -41,7 +41,7 @@ var explanations = map[Cause]string{
 	DiskFull: "the disk is too full to rewrite the files; free or add space",
 	Follower: "another server still needs the log to catch up",
 	Reader:   "a watcher, listing, backup or snapshot transfer still reads an earlier state",
-	Replica:  "a local replica is out of service or catching up",
+	Replica:  "a local replica is catching up, or out of service",
 	Failed:   "it has failed; see the server's log",
 	Slow:     "the server is too busy",
 }

@@ -138,6 +138,7 @@ func SweepResumes(t *testing.T, k Kind) {
 	s.must(s.Checkpoint())
 	s.close()
 	s.open(k)
+	first := reported
 	for step := s.Engine.(storage.Sweeper).BeginSweep(storage.SweepOptions{Resume: p.Resume}); !p.Done; reported += p.Written {
 		var err error
 		p, err = step(math.MaxInt64)
@@ -145,6 +146,9 @@ func SweepResumes(t *testing.T, k Kind) {
 	}
 	written := s.written.Load() - before
 	wantGone(t, s.disk, removed)
+	if _, own := s.Engine.(storage.Compactor); own && reported-first > spreadSize*3/7 { // It skips files without garbage anyway.
+		t.Errorf("the second half of %d bytes has cost %d", spreadSize, reported-first)
+	}
 	if written > spreadSize*5/4 || reported < written*3/4 || reported > written*5/4 {
 		t.Errorf("the sweep of %d bytes has written %d, and reported %d", spreadSize, written, reported)
 	}
@@ -158,14 +162,21 @@ func SweepBesideReaders(t *testing.T, k Kind) {
 		s := newSpread(t, k)
 		removed := s.remove(1)
 		s.must(s.Checkpoint())
+		earlier := s.read("an earlier reader")
 		used, step := s.used(), beginSweep(s.Engine)
-		var p storage.SweepProgress
+		p, err := step(storage.SweepSpace(room, 0))
+		if waitsFor(err) != "an earlier reader of e" || p.Written > spreadBytes {
+			t.Fatalf("with room for %d bytes, the sweep does not first wait: %+v, %v", room, p, err)
+		}
 		end := s.read("reader 0")
+		earlier()
 		for n := 0; n < generations && !p.Done; {
-			var err error
 			p, err = step(storage.SweepSpace(room-(s.used()-used), p.Held))
 			if taken := s.used() - used; taken > min(room/2, spreadSize)+spreadSize/16 {
 				t.Fatalf("with room for %d bytes, the sweep takes %d", room, taken)
+			}
+			if _, own := s.Engine.(storage.Compactor); own && room < spreadSize && p.Held > 0 {
+				t.Fatalf("the sweep holds %d bytes, although its copy cannot fit", p.Held)
 			}
 			switch {
 			case err == nil:
