@@ -86,7 +86,7 @@ func (s *stage) start(output string, args ...string) *exec.Cmd {
 	defer f.Close()
 	cmd := exec.CommandContext(s.Context(), "cleat", args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, f, f
-	cmd.Env = append(os.Environ(), "NATS_URL="+s.server.URL(), "XDG_CONFIG_HOME="+s.dir)
+	cmd.Env = append(os.Environ(), "NATS_URL="+s.server.URL(), "XDG_CONFIG_HOME="+s.dir, "XDG_STATE_HOME="+s.dir)
 	s.check(cmd.Start())
 	s.Cleanup(func() { cmd.Wait() })
 	return cmd

@@ -27,7 +27,7 @@ func (s *stage) startOn(log *os.File, args ...string) *exec.Cmd {
 func (s *stage) startApart(stdout, stderr *os.File, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(s.Context(), "cleat", args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, stdout, stderr
-	cmd.Env = append(os.Environ(), "NATS_URL="+s.server.URL(), "XDG_CONFIG_HOME="+s.dir)
+	cmd.Env = append(os.Environ(), "NATS_URL="+s.server.URL(), "XDG_CONFIG_HOME="+s.dir, "XDG_STATE_HOME="+s.dir)
 	s.check(cmd.Start())
 	s.Cleanup(func() { cmd.Wait() })
 	return cmd
