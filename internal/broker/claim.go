@@ -57,7 +57,9 @@ type Claim struct {
 func (cl *Claim) Admit(a *Account, to string, data []byte) bool {
 	b := a.broker
 	if (cl.renewed && len(data) <= cl.size) || b.affords(cl.Kind, len(data)) {
-		cl.clear()
+		if cl.size > 0 {
+			cl.clear()
+		}
 		return true
 	}
 	cl.size, cl.hash, cl.renewed = max(len(data), 1), 0, false
