@@ -98,7 +98,7 @@ func (c *conn) handshake() bool {
 	c.in.release()
 	c.sock.sealed.Conn = &preauth.Replay{Conn: c.ticket.Meter(&c.sock.source), Prefix: read}
 	secure := tls.Server(&c.sock.sealed, t.Config)
-	secure.SetDeadline(time.Now().Add(t.Timeout))
+	c.sock.sealed.SetDeadline(time.Now().Add(t.Timeout))
 	err := secure.Handshake()
 	if err == nil {
 		err = checkPinned(t, secure.ConnectionState())
