@@ -58,7 +58,7 @@ clients: deps ## Build the packages for JavaScript and Python, in dist/clients.
 deps: ## Install what the tests need: JavaScript and Python packages, and as root on Debian in CI the C client and Chromium.
 	scripts/deps.sh
 
-test: ## A few minutes, with only Go: state machines, storage, and a sample of the tool, the Go client, the simulation and a cluster.
+test: ## A few minutes, with only Go: state machines, storage, and a sample of the tool, the Go client, the simulation and a cluster. Adds the packages that differ from main.
 	go build -o bin/test/cleat ./cmd/cleat
 	CLEAT_COMPAT_SERVER="bin/test/cleat server" go run ./test/run -quick -p $(TEST_JOBS) -short -vet=off -timeout 30m
 

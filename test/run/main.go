@@ -11,7 +11,8 @@
 // With CI=true a skipped test counts as failed, unless effort.Long has deferred it to "make nightly" or skips.txt lists it.
 // With -v, all output is printed as it arrives.
 //
-// A first argument of -quick selects the tests in quick.txt, and -rest all others. Both take the place of packages.
+// A first argument of -quick selects the tests in quick.txt, and those of the packages that differ from main. -rest selects all others.
+// Both take the place of packages.
 package main
 
 import (
@@ -33,7 +34,7 @@ import (
 )
 
 func main() {
-	commands, err := parseSplit(quickTable).commands(os.Args[1:], listPackages)
+	commands, err := parseSplit(quickTable).commands(os.Args[1:], localChanges, listPackages)
 	if err != nil {
 		fatal(err)
 	}

@@ -36,14 +36,27 @@ func (s split) pattern() string {
 	return "^" + strings.ReplaceAll(strings.Join(s.sample, "$|^"), "/", "$/^") + "$"
 }
 
-// commands returns the arguments of each "go test" that a command line needs. list expands package patterns.
-func (s split) commands(args []string, list func(...string) ([]string, error)) ([][]string, error) {
+// lister expands package patterns to import paths.
+type lister func(patterns ...string) ([]string, error)
+
+// commands returns the arguments of each "go test" that a command line needs.
+func (s split) commands(args []string, changes func() []string, list lister) ([][]string, error) {
 	if len(args) == 0 || args[0] != "-quick" && args[0] != "-rest" {
 		return [][]string{args}, nil
 	}
+	s, err := s.withChanged(changes(), list)
+	if err != nil {
+		return nil, err
+	}
 	flags := args[1:]
+	sample := func(flag string) [][]string {
+		if len(s.sampled) == 0 {
+			return nil
+		}
+		return [][]string{slices.Concat(flags, []string{flag, s.pattern()}, s.sampled)}
+	}
 	if args[0] == "-quick" {
-		return [][]string{slices.Concat(flags, s.whole), slices.Concat(flags, []string{"-run", s.pattern()}, s.sampled)}, nil
+		return append([][]string{slices.Concat(flags, s.whole)}, sample("-run")...), nil
 	}
 	others, err := list("./...")
 	if err != nil {
@@ -51,7 +64,7 @@ func (s split) commands(args []string, list func(...string) ([]string, error)) (
 	}
 	listed, err := list(slices.Concat(s.whole, s.sampled)...)
 	others = slices.DeleteFunc(others, func(p string) bool { return slices.Contains(listed, p) })
-	return [][]string{slices.Concat(flags, []string{"-skip", s.pattern()}, s.sampled), slices.Concat(flags, others)}, err
+	return append(sample("-skip"), slices.Concat(flags, others)), err
 }
 
 func listPackages(patterns ...string) ([]string, error) {

@@ -22,7 +22,7 @@ func TestPartsComplementEachOther(t *testing.T) {
 		"-rest -short":  "[[-short -skip ^TestX$|^TestY$/^z$ ./b] [-short ./c]]",
 		"-short ./c":    "[[-short ./c]]",
 	} {
-		if got, err := s.commands(strings.Fields(args), list); err != nil || fmt.Sprint(got) != want {
+		if got, err := s.commands(strings.Fields(args), func() []string { return nil }, list); err != nil || fmt.Sprint(got) != want {
 			t.Errorf("%s runs %v (%v), want %s", args, got, err, want)
 		}
 	}
