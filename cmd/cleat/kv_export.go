@@ -49,44 +49,26 @@ By default it writes a flat list that import reads back. The format is that of -
 of --file implies, and otherwise YAML. Only YAML, JSON and CSV can hold binary values. For an application's own file,
 use --format raw (the value of one key), --nested, --env-names or --template.
 
---dir unpacks a directory that put --dir has stored, and replaces the old tree in one step. The files get the owner,
-group and permissions of the directory, which is private (0700) unless you create it first. It is refused if it
-is a mount point, if a container mounts it, or if it has other files. A service that watches the old tree is not notified.
-
-With --in-place the directory stays, so it may be mounted, watched, or contain other files. Each changed file is renamed
-into place, which is not atomic across files, and files that the export wrote are deleted when they leave the archive.
-A file of the same name is replaced, and keeps its owner and mode, except for the executable bit. A new file gets those
-of its directory. --check gets a copy of the directory as it will be. The export keeps its state in DIRECTORY/.cleat.
-
-A template is a Go text/template, in which . maps keys to values and a missing key is an error. Its functions are
-key NAME, keyOr NAME DEFAULT, tree PREFIX, children PREFIX, fromJSON, quote and shellQuote.
+--dir unpacks a directory that put --dir has stored. With --in-place it updates the files one by one, and keeps the
+directory's other files. Otherwise it replaces the whole tree in one step. Create the directory first, because the files
+get its owner, group and permissions.
 
 An existing file stays as it is if no key or delete marker matches, or if it would lose a setting whose key the user may
 no longer read. --allow-empty overrides both.
 
-With --watch or --check, an atomic rename replaces the file. Otherwise it keeps its inode, so a reader that already
-has it open sees it change; --check true avoids that.
-
 With --watch the file is kept current, and contains whole transactions only. It keeps its last content during an outage,
 and when its keys are lost instead of deleted.
 
-With --exec it also runs a shell command at the start and after each replacement of the file. A failed run is retried
-with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE. The result of a run counts only if the file
-was not replaced meanwhile.
-
-With --revert a failed run puts back the last version that succeeded, or what was there at the start. The command is
-repeated until it succeeds, and then the new version gets a second try, because the service may only have been down.
-A second failure rejects that revision, also across restarts, until the key is written again (put without --if-changed).
-While the earlier version fails too, the new one gets a brief try every minute or two. A host without an earlier version
-keeps trying for ten minutes. A newer revision is installed immediately. Set --exec-timeout, and do not use --revert with
-a lock for rolling restarts, which a failure would release to the next host.
-
-With --in-place or --revert, an edit or deletion on the host stays until the key is written or the export restarts. Any
-other export with --watch overwrites it within a minute. With --watch or --in-place, the export keeps a private copy of
-any content that it replaces and did not write, and logs where.
+--check tests each version before it is installed. --exec runs at the start and after each replacement of the file, and
+a failed run is retried with backoff. Both commands get CLEAT_BUCKET, CLEAT_REVISION and CLEAT_FILE. With --revert a
+failed run puts back the last version that succeeded. Set --exec-timeout, and do not use --revert with a lock for
+rolling restarts, which a failure would release to the next host.
 
 With --report it records in another bucket what this host has applied, for kv rollout. That needs write access to the
-keys HOST.> there.`,
+keys HOST.> there.
+
+The manual explains directories in docs/files.md, checks, retries and edits on the host in docs/reload.md, and the
+functions of templates in docs/templates.md.`,
 		Example: `  cleat kv export CONFIG > config.yaml
   cleat kv export CONFIG nginx.conf --format raw --file nginx.conf --check 'nginx -t -c "$CLEAT_FILE"'
   cleat kv export CONFIG --prefix app --nested --file app.json --watch --exec 'systemctl reload app'

@@ -76,20 +76,15 @@ running after --linger, they are killed and cleat lock fails.
 
 SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command. Ctrl-Z is ignored.
 
+A lock alone lets several hosts run a cron job one after another. To run it only once, see
+"Run a job once per period" in docs/patterns.md.
+
 cleat lock <bucket> --list shows the bucket's locks with their holders, tokens and waiters.
 
 cleat lock <bucket> <key> --release TOKEN frees the lock of a holder that you know to be dead, without waiting for its TTL.
 If the holder may be running, delete the key instead: the next holder then waits until it has stopped.`,
 		Example: `  cleat lock LOCKS backup -- ./backup.sh /data
   cleat lock LOCKS deploy --wait 5m --ttl 30s -- sh -c 'echo "token $CLEAT_FENCING_TOKEN"'
-
-  # From cron on several hosts, once per day. A lock alone would let the hosts run it one after another.
-  PERIOD=$(date -u +%Y%m%d) cleat lock LOCKS daily -- sh -ec '
-    last=$(cleat kv get LOCKS daily.done --raw) || [ $? = 3 ]
-    [ "${last:-0}" -lt "$PERIOD" ] || exit 0
-    ./report.sh
-    cleat kv put LOCKS daily.done "$PERIOD"'
-
   cleat lock LOCKS --list
   cleat lock LOCKS backup --release 42`,
 		Args: func(cmd *cobra.Command, args []string) error {
