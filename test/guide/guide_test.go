@@ -59,7 +59,7 @@ func TestGuide(t *testing.T) {
 		found++
 		t.Run(name, func(t *testing.T) { readPage(t, string(text), false) })
 		plainServer := assumesServer(string(text)) || strings.Contains(string(text), "\ncleat server\n")
-		if plainServer && (!testing.Short() || name == "keys" || name == "undo") {
+		if plainServer && (!testing.Short() || slices.Contains([]string{"keys", "patterns", "undo"}, name)) {
 			t.Run(name+" with defaults", func(t *testing.T) { readPage(t, string(text), true) })
 		}
 	}

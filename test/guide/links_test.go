@@ -45,7 +45,8 @@ func slug(title string) string {
 	return strings.ReplaceAll(notInSlug.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
 }
 
-// resolves reports whether a file exists, and has a heading with the anchor if there is one.
+// resolves reports whether a file exists, and has the anchor if there is one. An HTML anchor keeps the links to a former
+// heading working.
 func resolves(path, anchor string) bool {
 	if anchor == "" {
 		_, err := os.Stat(path)
@@ -57,7 +58,7 @@ func resolves(path, anchor string) bool {
 			return true
 		}
 	}
-	return false
+	return strings.Contains(string(text), `<a id="`+anchor+`">`)
 }
 
 func TestLinks(t *testing.T) {
