@@ -23,7 +23,7 @@ func TestChangedPackagesAreQuick(t *testing.T) {
 		return paths, nil
 	}
 	for _, c := range []struct{ files, quick, rest string }{
-		{"README.md docs/a.md", "[[./a] [-run ^TestX$ ./b]]", "[[-skip ^TestX$ ./b] [/c /c/d]]"},
+		{"README.md docs/cli.md", "[[./a] [-run ^TestX$ ./b]]", "[[-skip ^TestX$ ./b] [/c /c/d]]"},
 		{"c/d/x.go c/d/y.go", "[[./a /c/d] [-run ^TestX$ ./b]]", "[[-skip ^TestX$ ./b] [/c]]"},
 		{"b/testdata/script/x.txtar", "[[./a /b]]", "[[/c /c/d]]"},
 	} {
