@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 	"github.com/cleatkv/cleat/internal/budget"
@@ -54,8 +55,8 @@ type Broker struct {
 	Uploads    *spool.Uploads  // large payloads pass it before they are published
 
 	waiting   atomic.Int64
-	largest   atomic.Int64 // the largest message so far
-	lastTrial atomic.Int64 // see trialEvery
+	largest   atomic.Int64              // the largest message so far
+	lastTrial atomic.Pointer[time.Time] // see trialEvery
 	payloads  payloads
 	forwarded atomic.Int64 // the gets of all clients that other servers have yet to answer
 

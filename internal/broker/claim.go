@@ -223,8 +223,10 @@ func (c *Client) reserveScarce(cl *Claim, bytes int64) bool {
 		return false
 	}
 	last := b.lastTrial.Load()
-	due := now.UnixNano()-last >= int64(trialEvery) || now.UnixNano() < last
-	return due && b.lastTrial.CompareAndSwap(last, now.UnixNano()) && b.reserve(bytes, b.WaitingMax/2*3)
+	if last != nil && now.Sub(*last) < trialEvery {
+		return false
+	}
+	return b.lastTrial.CompareAndSwap(last, new(now)) && b.reserve(bytes, b.WaitingMax/2*3)
 }
 
 // reserve adds bytes to the waiting output unless that exceeds the bound. One message that is larger than half of
