@@ -41,7 +41,7 @@ const policy = `
 	sys/gather < replica, cluster/peer;
 	sys/dialname < cluster/peer, broker/leaf;
 	sys/rawio < cluster/peer, server, broker/leaf;
-	sys/rawio < sys/preauth < cluster/peer, server, broker/leaf;
+	sys/rawio < sys/preauth < cluster/peer, server, broker/leaf, httpapi;
 	sys/bufpool < sys/spool < broker, httpapi;
 	budget < broker, cluster/quota, cluster/forward;
 	sys/bufpool < broker, storage/filelog, cluster/peer, server;
