@@ -2,7 +2,6 @@ package lsm
 
 import (
 	"encoding/binary"
-	"slices"
 
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -44,8 +43,10 @@ const (
 // keyed is the number of an engine, and makes its keys.
 type keyed uint64
 
-func (k keyed) kind(kind byte) []byte {
-	return append(binary.BigEndian.AppendUint64(make([]byte, 0, 48), uint64(k)), kind)
+func (k keyed) kind(kind byte) []byte { return k.appendKind(make([]byte, 0, 48), kind) }
+
+func (k keyed) appendKind(b []byte, kind byte) []byte {
+	return append(binary.BigEndian.AppendUint64(b, uint64(k)), kind)
 }
 
 func (k keyed) text(kind byte, text string) []byte { return append(k.kind(kind), text...) }
@@ -72,8 +73,8 @@ func (k keyed) all() (lower, upper []byte) {
 // lastSeqOf takes the sequence off the end of a key.
 func lastSeqOf(key []byte) uint64 { return binary.BigEndian.Uint64(key[len(key)-8:]) }
 
-func encodeMessage(b []byte, m *storage.Message) []byte {
-	b = slices.Grow(b, 16+2*binary.MaxVarintLen32+len(m.Subject)+len(m.Header)+len(m.Data))
+// appendMessageHead appends the part of a message's value that precedes its data.
+func appendMessageHead(b []byte, m *storage.Message) []byte {
 	b = binary.LittleEndian.AppendUint64(b, uint64(m.Time))
 	b = binary.LittleEndian.AppendUint64(b, uint64(m.Expires))
 	b = binary.AppendUvarint(b, uint64(len(m.Subject)))
@@ -84,7 +85,7 @@ func encodeMessage(b []byte, m *storage.Message) []byte {
 		b = binary.AppendUvarint(b, uint64(len(m.Header))+1)
 		b = append(b, m.Header...)
 	}
-	return append(b, m.Data...)
+	return b
 }
 
 // decodeMessage decodes a message, whose slices point into v. It returns false if v is none.
@@ -119,8 +120,8 @@ type subjectRecord struct {
 	plainTime int64
 }
 
-func encodeSubjectRecord(s subjectRecord) []byte {
-	b := binary.AppendUvarint(make([]byte, 0, 32), s.First)
+func appendSubjectRecord(b []byte, s subjectRecord) []byte {
+	b = binary.AppendUvarint(b, s.First)
 	b = binary.AppendUvarint(b, s.Last)
 	b = binary.AppendUvarint(b, s.Msgs)
 	if s.plainTime != 0 {

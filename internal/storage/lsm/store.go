@@ -38,6 +38,7 @@ type database struct {
 	fs           vfs.FS
 	dir          string
 	cache        *pebble.Cache
+	sizes        *sizeCache
 	limit        cacheLimit
 	floor        *floor
 	flushes      atomic.Uint64 // finished
@@ -170,7 +171,9 @@ func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 	if err := syncParents(fs, dir); err != nil {
 		return nil, err
 	}
-	d := &database{fs: fs, dir: dir, cache: pebble.NewCache(o.cacheBytes), floor: newFloor(fs, dir), end: newEnding(o.fatal)}
+	d := &database{fs: fs, dir: dir, floor: newFloor(fs, dir), end: newEnding(o.fatal)}
+	sizesBytes := o.cacheBytes / sizesShare
+	d.cache, d.sizes = pebble.NewCache(o.cacheBytes-sizesBytes), newSizeCache(sizesBytes)
 	d.bulk, d.onDropped = newBulkSpans(o.memTableBytes), o.dropped
 	defer d.cache.Unref() // The database holds it from here on.
 	if err := d.check(o); err != nil {

@@ -23,14 +23,8 @@ type writing struct {
 	st    *state
 	err   error
 
-	// looked is the subject that was looked up last, as it is now: who judges a message and who
-	// stores it both ask, and for a subject that is not there each answer costs a look into every table.
-	looked struct {
-		known   bool
-		subject string
-		state   subjectRecord
-		ok      bool
-	}
+	current currentSubject
+	scratch [128]byte // for a key or a short value, until the batch has copied it
 
 	loaded *storage.Message // by the last Load, so that a Remove of it need not read it again
 
@@ -49,6 +43,12 @@ func (d *database) begin(k keyed, st *state) *writing {
 
 // view starts a read within the change, which ends with done.
 func (t *writing) view() *view {
+	t.writeSubject()
+	return t.viewWithoutSubjects()
+}
+
+// viewWithoutSubjects is view for a read that needs no subject's record.
+func (t *writing) viewWithoutSubjects() *view {
 	return &view{keyed: t.keyed, db: t.db, r: t.batch, st: t.st}
 }
 
@@ -67,6 +67,22 @@ func (t *writing) fail(err error) {
 func (t *writing) set(key, value []byte) { t.fail(t.batch.Set(key, value, nil)) }
 func (t *writing) delete(key []byte)     { t.fail(t.batch.Delete(key, nil)) }
 
+// messageKey returns a key that is valid until the next use of scratch.
+func (t *writing) messageKey(seq uint64) []byte {
+	return binary.BigEndian.AppendUint64(t.appendKind(t.scratch[:0], kindMessage), seq)
+}
+
+// setMessage encodes a message directly into the batch.
+func (t *writing) setMessage(m *storage.Message) {
+	key := t.messageKey(m.Seq)
+	head := appendMessageHead(key[len(key):], m)
+	op := t.batch.SetDeferred(len(key), len(head)+len(m.Data))
+	copy(op.Key, key)
+	copy(op.Value[copy(op.Value, head):], m.Data)
+	t.fail(op.Finish())
+	t.db.sizes.add(t.keyed, m)
+}
+
 // Append stores a message.
 func (t *writing) Append(m storage.Message) error {
 	switch {
@@ -77,7 +93,7 @@ func (t *writing) Append(m storage.Message) error {
 	case m.Expires < storage.NeverExpires:
 		return fmt.Errorf("storage: cannot append sequence %d: invalid expiry time %d", m.Seq, m.Expires)
 	}
-	t.set(t.seq(kindMessage, m.Seq), encodeMessage(nil, &m))
+	t.setMessage(&m)
 	if m.Expires > 0 {
 		t.set(t.expiry(m.Expires, m.Seq), nil)
 		t.st.expiry.add(m.Expires, m.Seq)
@@ -97,24 +113,24 @@ func (t *writing) Append(m storage.Message) error {
 func (t *writing) remember(m *storage.Message) {
 	subject, seq := m.Subject, m.Seq
 	s, ok := t.subject(subject)
-	prefix := t.history(subject)
 	switch {
 	case !ok:
 		s.First = seq
 		t.st.Subjects++
 	case s.Msgs == 2:
+		prefix := t.history(subject)
 		t.set(binary.BigEndian.AppendUint64(prefix, s.First), nil)
 		t.set(binary.BigEndian.AppendUint64(prefix, s.Last), nil)
 		fallthrough
 	case s.Msgs > 2:
-		t.set(binary.BigEndian.AppendUint64(prefix, seq), nil)
+		t.set(binary.BigEndian.AppendUint64(t.history(subject), seq), nil)
 	}
 	s.Last, s.plainTime = seq, 0
 	if m.Header == nil {
 		s.plainTime = m.Time
 	}
 	s.Msgs++
-	t.setSubject(subject, s)
+	t.setSubject(s)
 }
 
 // forget takes a sequence from its subject.
@@ -124,23 +140,22 @@ func (t *writing) forget(subject string, seq uint64) {
 		t.fail(&storage.CorruptError{Path: t.db.dir, Detail: fmt.Sprintf("message %d has an unknown subject: %s", seq, subject)})
 		return
 	}
-	prefix := t.history(subject)
 	if seq == s.Last {
 		s.plainTime = 0
 	}
 	s.Msgs--
 	switch {
 	case s.Msgs == 0:
-		t.deleteSubject(subject)
+		s = subjectRecord{}
 		t.st.Subjects--
-		return
 	case s.Msgs == 1 && seq == s.First:
 		s.First = s.Last
 	case s.Msgs == 1:
 		s.Last = s.First
 	default:
+		prefix := t.history(subject)
 		t.delete(binary.BigEndian.AppendUint64(prefix, seq))
-		v := t.view()
+		v := t.viewWithoutSubjects()
 		if seq == s.First && v.seek(binary.BigEndian.AppendUint64(prefix, seq), prefix) {
 			s.First = lastSeqOf(v.point.Key())
 		}
@@ -153,7 +168,7 @@ func (t *writing) forget(subject string, seq uint64) {
 			t.delete(binary.BigEndian.AppendUint64(prefix, s.Last))
 		}
 	}
-	t.setSubject(subject, s)
+	t.setSubject(s)
 }
 
 // message loads a message; it returns nil if there is none.
@@ -161,31 +176,49 @@ func (t *writing) message(seq uint64) (*storage.Message, error) {
 	if t.loaded != nil && t.loaded.Seq == seq {
 		return t.loaded, nil
 	}
-	v := t.view()
-	t.messageRun.note(t.nearLastMessage(seq))
-	key := t.seq(kindMessage, seq)
-	t.loaded, t.lastLookup = v.messageRecord(key, t.messageRun.get(v, key)), seq
+	v := t.viewWithoutSubjects()
+	t.noteLookup(seq)
+	key := t.messageKey(seq)
+	t.loaded = v.messageRecord(key, t.messageRun.get(v, key))
 	return t.loaded, t.done(v)
+}
+
+func (t *writing) noteLookup(seq uint64) {
+	t.messageRun.note(t.nearLastMessage(seq))
+	t.lastLookup = seq
 }
 
 // Remove deletes a message.
 func (t *writing) Remove(seq uint64) (bool, error) {
+	isLoaded := t.loaded != nil && t.loaded.Seq == seq
+	if !isLoaded && t.current.has(seq) {
+		if size := t.db.sizes.size(t.keyed, seq); size > 0 {
+			t.noteLookup(seq) // seekFirst is faster during a run.
+			return t.remove(seq, t.current.name, size, 0)
+		}
+	}
 	m, err := t.message(seq)
-	if t.loaded = nil; err != nil || m == nil {
+	if err != nil || m == nil {
 		return false, err
 	}
-	t.delete(t.seq(kindMessage, seq))
-	if m.Expires > 0 {
-		t.delete(t.expiry(m.Expires, seq))
+	return t.remove(seq, m.Subject, m.Size(), m.Expires)
+}
+
+// remove deletes a message that exists.
+func (t *writing) remove(seq uint64, subject string, size uint64, expires int64) (bool, error) {
+	t.loaded = nil
+	t.delete(t.messageKey(seq))
+	if expires > 0 {
+		t.delete(t.expiry(expires, seq))
 		t.st.expiry.remove(seq)
 	}
-	t.forget(m.Subject, seq)
+	t.forget(subject, seq)
 	t.st.Msgs--
-	t.st.Bytes -= m.Size()
+	t.st.Bytes -= size
 	if seq == t.st.FirstSeq {
 		t.seekFirst(t.skipHoles(seq + 1))
 	} else {
-		t.st.holes.add(seq, m.Size())
+		t.st.holes.add(seq, size)
 	}
 	return t.err == nil, t.err
 }
@@ -235,6 +268,7 @@ func (t *writing) setLast(seq uint64, time int64) {
 func (t *writing) write(at storage.Applied) error {
 	at.Conf = bytes.Clone(at.Conf)
 	t.st.applied = at
+	t.writeSubject()
 	t.set(t.kind(kindState), encodeState(t.st))
 	t.endRuns()
 	if t.err != nil {
@@ -254,42 +288,6 @@ func (t *writing) release() error {
 	t.aux.release()
 	t.aux = nil
 	return t.batch.Close()
-}
-
-// Subject looks up a subject within the change.
-func (t *writing) Subject(subject string) (storage.SubjectState, bool) {
-	s, ok := t.subject(subject)
-	return s.SubjectState, ok
-}
-
-func (t *writing) subject(subject string) (subjectRecord, bool) {
-	if l := &t.looked; l.known && l.subject == subject {
-		return l.state, l.ok
-	}
-	v := t.view()
-	t.subjectRun.note(subject > t.looked.subject)
-	key := t.text(kindSubject, subject)
-	s, ok := v.subjectRecord(key, t.subjectRun.get(v, key))
-	if t.done(v) != nil {
-		return s, false
-	}
-	t.look(subject, s, ok)
-	return s, ok
-}
-
-func (t *writing) look(subject string, s subjectRecord, ok bool) {
-	l := &t.looked
-	l.known, l.subject, l.state, l.ok = true, subject, s, ok
-}
-
-func (t *writing) setSubject(subject string, s subjectRecord) {
-	t.set(t.text(kindSubject, subject), encodeSubjectRecord(s))
-	t.look(subject, s, true)
-}
-
-func (t *writing) deleteSubject(subject string) {
-	t.delete(t.text(kindSubject, subject))
-	t.look(subject, subjectRecord{}, false)
 }
 
 // tx is a change to an engine.
