@@ -20,7 +20,10 @@ const (
 	idleAfter      = 5 * time.Second
 )
 
-var _ storage.Delayer = (*Engine)(nil)
+var (
+	_ storage.Delayer = (*Engine)(nil)
+	_ storage.Freer   = (*tx)(nil)
+)
 
 // backlog measures the commits of all engines since the last flush.
 type backlog struct {
@@ -54,6 +57,9 @@ func (b *backlog) worthAFlush(now time.Time) bool {
 	bytes := b.seen - b.flushed
 	return bytes >= backlogMax || (bytes >= backlogIdleMax && now.Sub(b.changedAt) >= idleAfter)
 }
+
+// FreedAux implements storage.Freer. Only a flush lets the space return.
+func (t *tx) FreedAux(bytes uint64) { t.db.backlog.total.Add(int64(bytes)) }
 
 // CheckpointAge implements storage.Delayer.
 func (e *Engine) CheckpointAge(now time.Time) time.Duration {
