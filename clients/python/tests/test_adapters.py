@@ -71,7 +71,8 @@ class DjangoTest(AdapterTest):
 
     def test_timeouts(self):
         cache = self.cache
-        for timeout, low, high in (0.01, 0, 1), (99.1, 80, 100), (1e30, 1e9, 1e10), (None, 1e10, float("inf")):
+        cases = (0.01, 0, 1), (99.1, 80, 100), ("60", 40, 60), (1e30, 1e9, 1e10), (None, 1e10, float("inf"))
+        for timeout, low, high in cases:
             cache.set("k", 1, timeout)
             self.assertTrue(low < (self.remaining("k") or 1) <= high, timeout)
         self.assertTrue(self.assert_one_request(lambda: cache.touch("k")))

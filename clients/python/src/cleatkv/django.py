@@ -161,7 +161,10 @@ class Cache(BaseCache):  # type: ignore[misc]
     def _ttl(self, timeout: Any) -> int | None:
         """Return None for a key that never expires, and 0 for one that has expired already."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        return None if seconds is None else whole_ttl(seconds) if seconds > 0 else 0
+        if seconds is None:
+            return None
+        seconds = float(seconds)  # Django's Redis backend takes a string too.
+        return whole_ttl(seconds) if seconds > 0 else 0
 
     def _get_session(self, name: str, default: Any) -> Any:
         try:
