@@ -17,7 +17,6 @@ const headersBytesMax = 512;
 interface DeletedPage {
   keys: number;
   revision: number;
-  time?: string;
   next?: string;
 }
 
@@ -125,6 +124,6 @@ export async function deleteMatching(core: Core, filter: string, options: CallOp
     }
     deleted += page.keys;
     if (!page.next) return deleted;
-    request = { after: page.next, revision: page.revision, time: page.time };
+    request = { after: page.next, revision: page.revision };
   }
 }
