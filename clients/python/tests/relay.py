@@ -36,6 +36,12 @@ class Relay:
     def requests(self):
         return len(re.findall(rb"H?PUB \S+ _INBOX", self.sent))
 
+    def half_close(self):
+        """End the stream to each client, and keep reading, like a server that is stopping."""
+        for client in self.sockets[::2]:
+            with suppress(OSError):
+                client.shutdown(socket.SHUT_WR)
+
     def reset(self):
         sockets, self.sockets = self.sockets, []
         for sock in sockets:

@@ -9,7 +9,7 @@ import time
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from unittest import mock
 
 from relay import Relay, wait_until
@@ -162,6 +162,25 @@ with b.lock("lock", ttl={LONG}):
         self.relay.hung, spare.hung = True, False
         time.sleep(_pool.PING_AFTER + 0.1)
         self.assertEqual(b.increment("n"), 2)
+
+    def test_stopping_server_waits_only_for_the_inbox_of_a_write(self):
+        relay, unsubscribed = self.relay, b"UNSUB 0\r\nUNSUB 1\r\n"
+        relay.hung = True
+        with ThreadPoolExecutor() as pool, suppress(cleatkv.OutcomeUnknown):
+            write = pool.submit(self.b.put, "late", "v")
+            wait_until(lambda: b".late " in relay.sent)
+            relay.half_close()
+            relay.hung = False
+            write.result()
+        self.assertNotIn(unsubscribed, relay.sent)
+
+        sockets = self.b._async._core.link._sockets()
+        for channel in [sockets.take(time.monotonic() + 30) for _ in range(3)]:
+            sockets.give_back(channel)
+        relay.half_close()
+        time.sleep(0.05)
+        self.b.put("k", "v")
+        wait_until(lambda: relay.sent.count(unsubscribed) == 3)
 
     def test_short_timeouts_do_not_keep_it_on_a_hung_server(self):
         spare = Relay(self)
