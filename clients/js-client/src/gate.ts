@@ -13,11 +13,18 @@ const writesMax = 700;
 
 interface Waiter {
   load: Load;
-  end: number;
-  /** start sends the request. It is undefined once the waiter has left the queue. */
-  start?(): void;
-  fail(error: unknown): void;
-  next?: Waiter;
+  deadline: Deadline;
+  /** send is undefined once the waiter has left the queue. */
+  send: (() => Promise<unknown>) | undefined;
+  resolve(result: unknown): void;
+  reject(error: unknown): void;
+  next: Waiter | undefined;
+}
+
+/** withdraw fails a waiter. A sent request reports its own outcome. */
+function withdraw(waiter: Waiter, error: unknown): void {
+  if (waiter.send) waiter.reject(error);
+  waiter.send = undefined;
 }
 
 /** Gate sends requests in the order of their calls, so writes keep their order, also during a reconnect. */
@@ -39,9 +46,13 @@ export class Gate {
   /** advance sends the waiting requests that fit. */
   advance(): void {
     for (; this.#first; this.#first = this.#first.next) {
-      const { load, start } = this.#first;
-      if (start && !this.#fits(load)) return;
-      start?.();
+      const waiter = this.#first;
+      const { load, deadline: { signal }, send } = waiter;
+      if (!send) continue;
+      if (!this.#fits(load)) return;
+      waiter.send = undefined;
+      if (signal?.aborted) waiter.reject(signal.reason);
+      else void this.#run(load, send, waiter);
     }
     this.#last = undefined;
   }
@@ -49,36 +60,32 @@ export class Gate {
   /** expire fails the waiters whose time is up. As for a sent request, a large message in transit extends that time. */
   expire(): void {
     for (let waiter = this.#first; waiter; waiter = waiter.next) {
-      if (!waiter.start || !this.link.overdue(waiter.end)) continue;
-      waiter.fail(this.link.connected ? new Unavailable("earlier requests are still unanswered") : this.link.outage());
+      if (!waiter.send || !this.link.overdue(waiter.deadline.end)) continue;
+      withdraw(waiter, this.link.connected ? new Unavailable("earlier requests are still unanswered") : this.link.outage());
     }
     this.advance();
   }
 
-  #queue<T>(load: Load, { end, signal }: Deadline, send: () => Promise<T>): Promise<T> {
+  #queue<T>(load: Load, deadline: Deadline, send: () => Promise<T>): Promise<T> {
     let waiter!: Waiter;
-    const result = new Promise<T>((resolve, reject) => {
-      const start = () => {
-        waiter.start = undefined;
-        this.#run(load, () => signal?.aborted ? Promise.reject(signal.reason) : send()).then(resolve, reject);
-      };
-      const fail = (error: unknown) => {
-        if (waiter.start) reject(error); // A sent request reports its own outcome.
-        waiter.start = undefined;
-      };
-      waiter = { load, end, start, fail };
-    });
-    if (signal) unlessAborted(result, signal).catch(waiter.fail);
+    const result = new Promise<T>((resolve, reject) => (waiter = { load, deadline, send, resolve, reject, next: undefined }));
+    if (deadline.signal) unlessAborted(result, deadline.signal).catch((error: unknown) => withdraw(waiter, error));
     if (this.#last) this.#last.next = waiter;
     this.#last = waiter;
     this.#first ??= waiter;
     return result;
   }
 
-  #run<T>(load: Load, send: () => Promise<T>): Promise<T> {
+  #run<T>(load: Load, send: () => Promise<T>, waiter?: Waiter): Promise<T> {
     this.#count(load, 1);
     const result = send();
-    result.then(() => this.#leave(load, true), () => this.#leave(load, false));
+    result.then((value) => {
+      waiter?.resolve(value);
+      this.#leave(load, true);
+    }, (error: unknown) => {
+      waiter?.reject(error);
+      this.#leave(load, false);
+    });
     return result;
   }
 
