@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -297,7 +298,8 @@ func (c *conn) readFailed(err error) {
 	reason := ReadError
 	switch {
 	case c.leaving.Load() != nil:
-		reason = c.leaving.Load().reason
+		late := c.leaving.Load()
+		reason, late.idle = late.reason, errors.Is(err, os.ErrDeadlineExceeded)
 	case errors.Is(err, io.EOF):
 		reason = ClientClosed
 	}

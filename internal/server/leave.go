@@ -45,6 +45,7 @@ const inboxPrefix = "_INBOX."
 type lateMessages struct {
 	reason Reason    // why the connection ends
 	finish sync.Once // the stream
+	idle   bool      // The client has not closed its side in leaveTimeout. Only the reader goroutine uses it.
 
 	mu    sync.Mutex
 	msgs  []broker.Msg
@@ -67,6 +68,12 @@ func (l *lateMessages) keep(m *broker.Msg, far bool) {
 	}
 	l.bytes += size
 	l.msgs = append(l.msgs, m.Clone())
+}
+
+func (l *lateMessages) holdsAny() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.msgs) > 0
 }
 
 // leave starts to move the client to another server. Further calls have no effect.
@@ -97,7 +104,10 @@ func (s *Server) hasPeers() bool {
 // goroutine does before the subscriptions end.
 func (c *conn) moved(l *lateMessages) {
 	a := c.client.Account()
-	inboxes := awaitedInboxes(c.client.Subscriptions())
+	var inboxes []string
+	if !l.idle || l.holdsAny() { // A blocking client reads its socket only during a call, which may be hours away.
+		inboxes = awaitedInboxes(c.client.Subscriptions())
+	}
 	for end := time.Now().Add(leaveTimeout); len(inboxes) > 0 && time.Now().Before(end) && c.srv.hasPeers(); {
 		if !a.Far(inboxes[0]) {
 			time.Sleep(leaveLook)

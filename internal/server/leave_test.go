@@ -173,6 +173,32 @@ func TestLeavingClientThatDoesNotComeBack(t *testing.T) {
 	}
 }
 
+// A client that ignores the end of the stream gets a second leaveTimeout only if a reply awaits it.
+func TestLeavingClientThatIsIdle(t *testing.T) {
+	t.Parallel()
+	for _, owed := range []bool{false, true} {
+		t.Run(fmt.Sprint("owed=", owed), func(t *testing.T) {
+			t.Parallel()
+			s := start(t, Options{Cluster: "c"})
+			s.SetPeerURLs([]string{"127.0.0.1:1"})
+			p := dial(t, s)
+			p.send(quiet + "SUB _INBOX.a.* 1\r\n")
+			p.until()
+			began := time.Now()
+			s.connections()[0].leave(ServerShutdown)
+			if owed {
+				s.Broker().Account(broker.GlobalAccount).Publish(nil, "_INBOX.a.1", "", nil, nil)
+			}
+			for len(s.connections()) > 0 && time.Since(began) < 4*leaveTimeout {
+				time.Sleep(10 * time.Millisecond)
+			}
+			if took := time.Since(began); (took >= 2*leaveTimeout) != owed {
+				t.Errorf("the connection ended after %s", took)
+			}
+		})
+	}
+}
+
 // A client drops what it has not written when it sees the end of the stream, so that must not come right behind an answer. And an
 // answer of another client is kept as it was, though that one reuses its buffer.
 func TestLeavingClientHasTimeToWrite(t *testing.T) {
