@@ -2,4 +2,5 @@
 
 package dial
 
-func sendQueue(uintptr) int64 { return 0 }
+func sendQueue(uintptr) int64    { return 0 }
+func receiveQueue(uintptr) int64 { return 0 }

@@ -21,8 +21,9 @@ func silenceMax(o *nats.Options) time.Duration {
 
 // watchdog closes a socket on which nothing moves. nats.go's pings keep a healthy server from being silent.
 //
-// Bytes that arrive always count. Bytes that leave count only while the unanswered ping is still behind them, because the
-// kernel of a hung server acknowledges what it receives until its buffer is full.
+// Bytes that arrive always count, also while they wait in the kernel: a busy process runs its timers long before its
+// readers. Bytes that leave count only while the unanswered ping is still behind them, because the kernel of a hung server
+// acknowledges what it receives until its buffer is full.
 type watchdog struct {
 	socket   *socket
 	began    time.Time
@@ -45,6 +46,7 @@ type watchdog struct {
 type sample struct {
 	at, readAt           time.Duration
 	submitted, delivered int64
+	unread               int64 // in the kernel
 	writing              bool
 }
 
@@ -100,7 +102,10 @@ func (w *watchdog) check(now time.Duration) time.Duration {
 		return overdue
 	}
 	last, submitted := w.sample, s.submitted.Load()
-	w.sample = sample{now, readAt, submitted, s.delivered(), s.written.Load() < submitted}
+	w.sample = sample{now, readAt, submitted, s.delivered(), queued(s.Conn, receiveQueue), s.written.Load() < submitted}
+	if w.sample.unread > last.unread {
+		w.alive = now
+	}
 	switch {
 	case last.at == 0 || last.readAt != readAt:
 		w.ping = submitted
