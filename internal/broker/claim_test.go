@@ -244,6 +244,21 @@ func TestDeferredRepliesAreBounded(t *testing.T) {
 	})
 }
 
+// Together the clients pipeline far more gets than may be deferred, so they must be paused before any is refused.
+func TestPipelinedGetsPauseBeforeTheyAreRefused(t *testing.T) {
+	inCrowdedSite(t, func(s *crowdedSite) {
+		for range 20 {
+			socket := s.connect(mbit)
+			for i := 0; !socket.client.Backlogged() && i < 2*deferredPauseAt; i++ {
+				s.get(socket, "v")
+			}
+		}
+		if n := s.refused.Load(); n > 0 {
+			s.Errorf("%d gets were refused", n)
+		}
+	})
+}
+
 // refusingClassifier takes every message with a header for the reply to a get.
 type refusingClassifier struct{ plainClassifier }
 

@@ -17,7 +17,8 @@ const (
 	deferredFew = 4
 
 	// deferredPauseAt is the number of deferred replies at which a client's further requests stay in its socket.
-	deferredPauseAt = 256
+	// deferredPauseEarlyAt applies once a quarter of the share for requests is used, because at half of it they are refused.
+	deferredPauseAt, deferredPauseEarlyAt = 256, 16
 
 	// relayedWaitMax bounds the wait of a reply whose requester is unknown here, because its permissions can change.
 	relayedWaitMax = 5 * time.Second
@@ -70,6 +71,12 @@ func (cl *Claim) Defer(a *Account, r Request) bool {
 		d.rights, d.expires = c.Permissions(), time.Time{}
 	}
 	return c.deferred.add(d)
+}
+
+// defersTooMany reports whether the client must not be read until some of its deferred replies are sent.
+func (c *Client) defersTooMany() bool {
+	n, b := c.deferred.count.Load(), c.broker
+	return n >= deferredPauseAt || (n >= deferredPauseEarlyAt && b.Requests.Free() < b.Budget.Requests/4*3)
 }
 
 func (l *DeferredReplies) add(d *deferredReply) bool {

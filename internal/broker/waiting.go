@@ -88,7 +88,7 @@ func (c *Client) hasCredit() bool {
 
 // Backlogged reports whether the client's further requests must stay in its socket until more of its replies have arrived, or been read.
 func (c *Client) Backlogged() bool {
-	if c.deferred.count.Load() >= deferredPauseAt || c.forwardsTooMany() {
+	if c.defersTooMany() || c.forwardsTooMany() {
 		return true
 	}
 	if !c.broker.Crowded() {
