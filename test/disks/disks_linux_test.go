@@ -44,6 +44,7 @@ func TestWellUsedDisks(t *testing.T) {
 
 			s.freeFullDisks()
 			memory.Verify()
+			s.leaveFree(wellUsed, s.Servers...) // The runbook may free just enough for writes, and a sweep leaves that to them.
 			secrets.Verify(s.Servers...)
 			s.stop()
 			for _, server := range s.Servers {
