@@ -248,3 +248,17 @@ func TestPublishedRowsHaveDistinctNames(t *testing.T) {
 		}
 	}
 }
+
+func TestShuffleVisitsEveryKeyOutOfOrder(t *testing.T) {
+	order := make([]int, rocksKeys)
+	for i := range order {
+		order[i] = shuffle(i, rocksKeys)
+	}
+	if slices.IsSorted(order) {
+		t.Error("the keys are in order")
+	}
+	slices.Sort(order)
+	if n := len(slices.Compact(order)); n != rocksKeys || order[n-1] != rocksKeys-1 {
+		t.Errorf("%d keys are visited, up to %d", n, order[n-1])
+	}
+}

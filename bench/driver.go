@@ -13,7 +13,7 @@ import (
 type driver interface {
 	// setup creates the bucket, and waits until all servers have it.
 	setup() error
-	load(keys int) error
+	load(spec loadSpec) error
 	count() (int, error)
 	addBuckets(n int) error
 	leader() (int, error)
@@ -21,6 +21,7 @@ type driver interface {
 	startLoop(spec loopSpec, ctl *control) (finish func() *loopResult, err error)
 	// watch starts n watchers of new values. The caller must call stop, also after an error.
 	watch(n int, received func(watcher int, value []byte)) (stop func(), err error)
+	put(key int, value []byte) error
 	putAsync(key int, value []byte) error
 	// list reads all keys, with or without their values, and returns their number.
 	list(values bool) (int, error)
@@ -51,12 +52,22 @@ const (
 	opStreamIncrement // a message to a counter stream
 )
 
+// loadSpec describes the initial contents of a bucket.
+type loadSpec struct {
+	keys, size int
+	shuffled   bool
+}
+
+// shuffle returns the ith element of a permutation of 0 to n-1. The factor is a prime above every n.
+func shuffle(i, n int) int { return int(uint64(i) * 2654435761 % uint64(n)) }
+
 // loopSpec describes a closed loop: conns connections, each with window requests in flight.
 type loopSpec struct {
 	op            operation
 	conns, window int
 	size, keys    int
 	buckets       int  // if not 0, the keys are spread over the buckets of addBuckets
+	shuffled      bool // the order of opLoad
 	official      bool // gets use nats.go instead of natsLoop; etcd has only its official client
 	seed          uint64
 }

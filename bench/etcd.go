@@ -82,8 +82,9 @@ func (d *etcdDriver) count() (int, error) {
 
 func (d *etcdDriver) addBuckets(int) error { return errors.ErrUnsupported }
 
-// load stores the keys in transactions, which is faster. Loading is not measured.
-func (d *etcdDriver) load(keys int) error {
+// load stores the keys in transactions and in order, which is faster. Loading is not measured.
+func (d *etcdDriver) load(spec loadSpec) error {
+	keys := spec.keys
 	const loaders, batch = 8, 100
 	var all sync.WaitGroup
 	errs := make([]error, loaders)
@@ -93,7 +94,7 @@ func (d *etcdDriver) load(keys int) error {
 			for from := i * batch; from < keys && errs[i] == nil; from += loaders * batch {
 				var ops []clientv3.Op
 				for k := from; k < min(from+batch, keys); k++ {
-					ops = append(ops, clientv3.OpPut(key(k), string(r.value(valueBytes))))
+					ops = append(ops, clientv3.OpPut(key(k), string(r.value(spec.size))))
 				}
 				_, errs[i] = d.client.Txn(context.Background()).Then(ops...).Commit()
 			}
@@ -167,8 +168,12 @@ func (d *etcdDriver) watch(n int, received func(int, []byte)) (func(), error) {
 	return stop, nil
 }
 
+func (d *etcdDriver) put(k int, value []byte) error {
+	return etcdRequest(d.client.Ctx(), d.client, opPut, k, value)
+}
+
 func (d *etcdDriver) putAsync(k int, value []byte) error {
-	go func() { _ = etcdRequest(d.client.Ctx(), d.client, opPut, k, value) }() // A failed put is not delivered, and so not counted.
+	go func() { _ = d.put(k, value) }() // A failed put is not delivered, and so not counted.
 	return nil
 }
 

@@ -100,7 +100,11 @@ func (l *natsLoop) flush(client int) error {
 func (l *natsLoop) next(c *loopClient, slot int) {
 	switch {
 	case l.spec.op == opLoad && l.loaded < l.spec.keys:
-		l.send(c, slot, l.loaded)
+		key := l.loaded
+		if l.spec.shuffled {
+			key = shuffle(key, l.spec.keys)
+		}
+		l.send(c, slot, key)
 		l.loaded++
 	case l.spec.op != opLoad && !l.ctl.stop.Load():
 		l.send(c, slot, c.random.IntN(l.spec.keys))

@@ -51,7 +51,7 @@ func removal(remove func(context.Context, *natsDriver, jetstream.Stream) error) 
 		defer cancel()
 		d := t.driver.(*natsDriver)
 		t.keys = removedKeys
-		if err := d.load(t.keys); err != nil {
+		if err := d.load(loadSpec{keys: t.keys, size: valueBytes}); err != nil {
 			return nil, err
 		}
 		time.Sleep(shortTTL) // The followers finish, and the keys become old enough for expireKeys.

@@ -219,7 +219,7 @@ func figure(v float64) string {
 // report renders everything for the terminal.
 func (r *results) report() string {
 	var b strings.Builder
-	for _, t := range append(slices.Clone(tables), development, wideCostTable(), sizes, removalTable()) {
+	for _, t := range append(slices.Clone(tables), development, wideCostTable(), sizes, removalTable(), lightTable()) {
 		if text := r.markdown(t, r.systems, "cleat", r.ratioCell); text != "" {
 			fmt.Fprintf(&b, "\n## %s\n\n%s", t.name, text)
 		}
