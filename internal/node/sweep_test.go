@@ -47,13 +47,7 @@ func runSweepsOn(t *testing.T, servers []int, test func(*sweepCluster)) {
 	})
 }
 
-func (c *sweepCluster) launch(i int) {
-	routes := c.servers
-	if len(routes) == 1 {
-		routes = nil
-	}
-	c.start(i, fmt.Sprintf(sweepConfig, i), routes...)
-}
+func (c *sweepCluster) launch(i int) { c.start(i, fmt.Sprintf(sweepConfig, i), c.servers...) }
 
 func (c *sweepCluster) must(err error) {
 	c.t.Helper()
