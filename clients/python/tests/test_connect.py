@@ -15,12 +15,13 @@ import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from select import select
 from unittest import mock
 
 import nats
 import nkeys
 from nats.aio.client import RawCredentials
-from relay import Relay, Server
+from relay import Relay, Server, wait_until
 from support import LONG, ServerTest
 from test_client import ignore, until
 
@@ -367,3 +368,23 @@ class ContextTest(unittest.TestCase):
             time.sleep(0.02)  # The child would read the reply meanwhile.
             self.run_here(task)
         self.assertEqual((ended[1], self.client.nc.stats["reconnects"]), (0, 0))
+
+
+class BatchingTest(unittest.IsolatedAsyncioTestCase):
+    async def test_tasks_that_are_woken_together_write_together(self):
+        async def task():
+            await b.get("k")
+            await b.put("k", "v")
+
+        async with cleatkv.connect(os.environ["NATS_URL"], **ADMIN, timeout=30) as client:
+            b, connection = await client.bucket(uuid.uuid4().hex, create=True), client._link.socket
+            tasks = asyncio.gather(*(task() for _ in range(10)))
+            await asyncio.sleep(0)
+            connection.write(b"")
+            with connection.line.socket.dup() as peer:  # The loop is blocked until all replies have arrived.
+                wait_until(
+                    lambda: select([peer], [], [], 0)[0] and peer.recv(9999, socket.MSG_PEEK).count(b"MSG ") == 10
+                )
+            with mock.patch.object(connection.wire, "seal", wraps=connection.wire.seal) as seal:
+                await tasks
+            self.assertIn(10, [call.args[0].count(b"PUB $KV.") for call in seal.call_args_list])

@@ -70,7 +70,8 @@ class Owned(Shared):
     def send(self, messages: Sequence[Message], reply: str) -> None:
         if not self.socket:
             raise Unavailable("no server is connected")
-        self.socket.write(publishes(messages, reply), len(self._pending) > 1)
+        # Tasks that were woken together write together, so that the server stores their writes with one fsync.
+        self.socket.write(publishes(messages, reply), len(self._pending) > 1 or self.socket.received > 1)
 
     def report(self, error: Exception) -> None:
         """Pass an error of the connection to the program's callback, or else log it, unless it is a repetition."""
@@ -223,6 +224,7 @@ class _Socket(asyncio.BufferedProtocol):
     def __init__(self, link: Owned, line: Line) -> None:
         self.line, self.wire = line, line.wire
         self.ended: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
+        self.received = 0  # messages in the last read
         self._link = link
         self._unsent: list[bytes] = []
         self._buffer = memoryview(bytearray(CHUNK))  # asyncio would allocate 256 KiB for each read.
@@ -268,7 +270,9 @@ class _Socket(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         wire, link, isolated = self.wire, self._link, False
-        for delivery in wire.feed(self._buffer[:nbytes].tobytes()):
+        deliveries = wire.feed(self._buffer[:nbytes].tobytes())
+        self.received = len(deliveries)
+        for delivery in deliveries:
             link._receive(delivery)
             if delivery.headers and cut_off(delivery):
                 isolated = True
