@@ -61,7 +61,8 @@ type LeaseInfo struct {
 	Remaining time.Duration `json:"remaining"`
 	Keys      int           `json:"keys"`
 	Session   bool          `json:"session,omitempty"`
-	Owner     *Writer       `json:"owner,omitempty"` // of a session, while its client is connected
+	Owner     *Writer       `json:"owner,omitempty"`   // of a session, while its client is connected
+	Resumed   bool          `json:"resumed,omitempty"` // Owner is a later connection than the one that began the session
 }
 
 // LeaseResponse answers a grant and a renewal.

@@ -49,7 +49,7 @@ func (c Client) checkAbandoned(ctx context.Context, b *natskv.Bucket, e *natskv.
 			"to take the key from its owner, delete it first: cleat kv del " + cli.Words(b.Name, e.Key)}}
 }
 
-// isDisconnected reports whether a session is known to have no open connection.
+// isDisconnected reports whether a session is known to have no open connection but this one.
 func (c Client) isDisconnected(ctx context.Context, b *natskv.Bucket, session string) bool {
 	origin, err := b.Origin(ctx)
 	if err != nil {
@@ -71,7 +71,9 @@ func (c Client) isDisconnected(ctx context.Context, b *natskv.Bucket, session st
 	}
 	for _, l := range page.Leases {
 		if l.ID == session {
-			return (request.Owners && l.Owner == nil) || l.Remaining < l.TTL-unheldFor
+			// A command with a connection name resumes the session of its previous run as soon as it connects.
+			own := l.Resumed && l.Owner != nil && l.Owner.Connection == b.Conn().Opts.Name
+			return own || (request.Owners && l.Owner == nil) || l.Remaining < l.TTL-unheldFor
 		}
 	}
 	return true // It has ended since the key was read.

@@ -43,7 +43,7 @@ func localOwners(b *broker.Broker, owners []broker.Owner) map[uint64]*api.Writer
 	return found
 }
 
-// NameOwners sets the Owner of each session in page whose client is connected, and then calls done, perhaps on another
+// NameOwners sets Owner and Resumed of each session in page whose client is connected, and then calls done, perhaps on another
 // goroutine. page describes leases.
 func (k *Keeper) NameOwners(leases []stream.Lease, page []api.LeaseInfo, done func()) {
 	owners := ownersOf(leases)
@@ -67,7 +67,9 @@ func (k *Keeper) NameOwners(leases []stream.Lease, page []api.LeaseInfo, done fu
 			byID[l.ID] = byConn[l.Conn]
 		}
 		for i := range page {
+			_, first, _ := api.ParseSessionID(page[i].ID)
 			page[i].Owner = byID[page[i].ID]
+			page[i].Resumed = page[i].Owner != nil && leases[i].Conn != first
 		}
 		done()
 	}
