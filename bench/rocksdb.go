@@ -37,7 +37,8 @@ func loadShuffled(t *trial) (m metrics, err error) {
 		err = t.driver.load(loadSpec{keys: rocksKeys, size: valueBytes, shuffled: true})
 		return rocksKeys
 	})
-	if t.keys = rocksKeys; err == nil {
+	t.keys = rocksKeys
+	if err == nil {
 		err = t.hasAllKeys()
 	}
 	if t.cluster.system.kind == etcd {

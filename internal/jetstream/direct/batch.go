@@ -125,7 +125,8 @@ func (w *answer) batch(m *stream.Stream, req *api.MsgGetRequest) {
 	}
 	s := w.newSequence(req, pending)
 	for more := true; ok && more; seq, _, ok = held.NextSeq(filters, seq+1) {
-		if more = s.load(m, held, seq); s.failed {
+		more = s.load(m, held, seq)
+		if s.failed {
 			return
 		}
 	}

@@ -98,7 +98,8 @@ func (s *spread) read(name string) (end func()) {
 	go func() {
 		var seen uint64
 		err := f.Walk(func(*storage.Message) error {
-			if seen++; seen == 1 {
+			seen++
+			if seen == 1 {
 				close(began)
 				<-resume
 			}
