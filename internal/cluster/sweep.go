@@ -128,8 +128,11 @@ func (s *Stream) noteSnapshot(index uint64) {
 	}
 }
 
-// SweepStatus returns the state of this server's sweeps. Any goroutine may call it.
+// SweepStatus returns the state of this server's sweeps. Any goroutine may call it, also before the server has joined.
 func (c *Cluster) SweepStatus() sweep.Status {
+	if c.Meta() == nil { // The log may not be open yet.
+		return sweep.Status{}
+	}
 	return c.stores.sweeps.Status(c.upkeep.room.Full() || c.Log.NoSpace())
 }
 

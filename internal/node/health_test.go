@@ -102,6 +102,8 @@ func TestReadiness(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		c.expectPage(1, readiness, 503, "10.0.0.2:6222: connection refused")
 		c.expectPage(1, liveness, 200)
+		c.expectPage(1, liveness+"&details=true", 200)
+		c.expectPage(1, "/metrics", 200)
 		c.start(2, monitored, 1, 2, 3)
 		c.start(3, monitored, 1, 2, 3)
 		c.start(4, "http_port: 8222", 1, 2, 3)
