@@ -225,7 +225,7 @@ func (p *capacity) promise(q *roomQuestion) (room int64) {
 func (p *capacity) release(q *roomQuestion) {
 	p.promising.Lock()
 	defer p.promising.Unlock()
-	if !p.filling(q.key()) { // Otherwise a concurrent request for the same stream has succeeded.
+	if _, filling := p.replica(q.key()); !filling { // Otherwise a concurrent request for the same stream has succeeded.
 		delete(p.promises, q.key())
 	}
 }
@@ -233,26 +233,26 @@ func (p *capacity) release(q *roomQuestion) {
 // expire drops the promises whose replicas are complete, or were never assigned. The caller holds p.promising.
 func (p *capacity) expire() {
 	maps.DeleteFunc(p.promises, func(key meta.Key, one *promise) bool {
-		if p.filling(key) {
+		if here, filling := p.replica(key); here {
 			one.until = time.Time{}
-			return false
+			return !filling
 		}
 		return time.Now().After(one.until)
 	})
 }
 
-// filling reports whether this server has a replica of a stream that is being moved or restored.
-func (p *capacity) filling(key meta.Key) bool {
+// replica reports whether this server has a replica of a stream, and if so, whether the stream is being moved or restored.
+func (p *capacity) replica(key meta.Key) (here, filling bool) {
 	m := p.c.Meta()
 	if m == nil {
-		return false
+		return false, false
 	}
 	s := m.Stream(key)
 	if s == nil {
-		return false
+		return false, false
 	}
-	_, here := s.On(p.c.ServerID())
-	return here && (s.Plan != nil || s.Config.Restoring())
+	_, here = s.On(p.c.ServerID())
+	return here, here && (s.Plan != nil || s.Config.Restoring())
 }
 
 func (p *capacity) stored(key meta.Key) int64 {

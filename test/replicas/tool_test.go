@@ -32,12 +32,18 @@ func TestRestoreAndAdoptionOnSmallServers(t *testing.T) {
 	}})
 	s.run(t, oldBuckets)
 	const edit = "to replicate it on three servers: cleat kv edit c --replicas 3"
-	s.fail(t, "cleat backup restore backups", "cannot restore bucket c", "restore with one replica: add --replicas 1")
-	s.run(t, "for b in a b; do cleat kv del $b --force; done; cleat backup restore backups --replicas 1", edit)
+	// A server measures what other leaders have stored on it every two seconds, and may admit too much until then.
+	const measured = "; sleep 4"
+	s.run(t, "cleat backup restore backups --bucket a --bucket b"+measured)
+	s.fail(t, "cleat backup restore backups --bucket c", "cannot restore bucket c", "restore with one replica: add --replicas 1")
+	s.run(t, "for b in a b; do cleat kv del $b --force; done"+measured)
+	s.run(t, "cleat backup restore backups --replicas 1"+measured, edit)
 	s.run(t, "cleat kv edit a --replicas 3")
 	s.fail(t, "cleat kv edit b --replicas 3", "no room for a replica of", "raise their max_file")
-	s.run(t, "cleat kv put c k v; for b in a b c; do cleat kv del $b --force; done")
+	s.run(t, "cleat kv put c k v"+measured)
+	s.run(t, "for b in a b c; do cleat kv del $b --force; done"+measured)
 
+	s.run(t, "cleat adopt follow KV_a KV_b --once --from $OLD"+measured)
 	s.fail(t, "cleat adopt follow --once --from $OLD", "add --replicas 1")
 	s.run(t, "cleat adopt switch --force --replicas 1 --from $OLD", "copying it anew", edit)
 	for _, stream := range []string{"KV_a", "KV_b", "KV_c"} {
