@@ -78,7 +78,7 @@ func (h *history) background(e storage.Engine) error {
 			return e.InstallSnapshot(&b, nil)
 		}
 	case n < 13:
-		return sweep(e)
+		return sweepUntilIdle(e)
 	}
 	return nil
 }

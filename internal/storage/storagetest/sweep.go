@@ -28,6 +28,23 @@ func sweep(of any) error {
 	return finishSweep(s.BeginSweep(storage.SweepOptions{}), func() {})
 }
 
+// sweepUntilIdle is sweep for a disk that may fail. After a failed deletion, a sweep rightly waits until the next start.
+func sweepUntilIdle(e storage.Engine) error {
+	s, ok := e.(storage.Sweeper)
+	if !ok {
+		return nil
+	}
+	step, idle := s.BeginSweep(storage.SweepOptions{}), 0
+	return finishSweep(func(space int64) (storage.SweepProgress, error) {
+		p, err := step(space)
+		if p.Read+p.Written == 0 {
+			idle++
+		}
+		p.Done = p.Done || idle > 50
+		return p, err
+	}, func() {})
+}
+
 func beginSweep(e storage.Engine) storage.SweepStep {
 	return e.(storage.Sweeper).BeginSweep(storage.SweepOptions{})
 }
