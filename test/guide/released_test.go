@@ -33,10 +33,14 @@ var differences = []struct{ version, page, was, is, reason string }{
 	{"0.7", "undo", `~ db.host: "wrong" -> "db1"`, "~ db.host", namesOnly},
 	{"0.7", "undo", `+ db.port: "5432"`, "+ db.port", namesOnly},
 	{"0.7", "undo", `+ db.host: "db1"`, "+ db.host", namesOnly},
+	{"0.6", "undo", "settings --to 6 --from-backup", "settings db.host --to 6 --from-backup", purgedByName},
+	{"0.7", "undo", "settings --to 6 --from-backup", "settings db.host --to 6 --from-backup", purgedByName},
 	{"", "backup", "next revision 1000000003", "next revision 10...", growingJump},
 }
 
 const growingJump = "the jump grows with time, so that a second restore issues higher fencing tokens"
+
+const purgedByName = "a rollback skips purged keys unless it names them, because they may be revoked secrets"
 
 const namesOnly = "a forced rollback without a terminal prints no values, because they may be secrets"
 
