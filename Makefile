@@ -95,9 +95,9 @@ cores: build deps ## The client suites and the production scenario, on servers w
 	GOMAXPROCS=8 CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p 1 -parallel 4 -count=1 -short -vet=off -tags invariants \
 		-run 'TestOnThreeServers|TestProduction' ./compat ./test/production
 
-platforms: ## Test the benchmark and release tools, and compile cleat for every released platform.
+platforms: ## Test the benchmark and release tools, and type-check cleat for every released platform.
 	cd bench && go test .
-	cd release && go test . && go run . -compile
+	cd release && go test . && go run . -check
 
 fuzz: ## Each fuzz test for FUZZTIME.
 	scripts/fuzz.sh $(FUZZTIME)

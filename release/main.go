@@ -13,7 +13,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -42,11 +41,11 @@ func main() {
 	version := flag.String("version", "", "version; that of the tag of this commit by default")
 	only := flag.String("only", "", "make what is for these platforms alone, such as linux-amd64,darwin-arm64")
 	program := flag.String("binary", "", "package this program instead of building one; -only names its platform")
-	compileOnly := flag.Bool("compile", false, "only check that every platform compiles")
+	checkOnly := flag.Bool("check", false, "only type-check the source for every platform")
 	flag.Parse()
 	var err error
-	if *compileOnly {
-		err = compile(*source)
+	if *checkOnly {
+		err = typeCheck(*source)
 	} else {
 		err = run(*source, *out, *version, *only, *program)
 	}
@@ -166,24 +165,14 @@ func (r *release) adopt(p platform, program string) error {
 	return os.WriteFile(r.binary(p), data, 0o755)
 }
 
-func compile(source string) error {
-	for _, p := range platforms {
-		fmt.Println("compile", p)
-		flags := []string{"-ldflags", "-s -w", "-o", os.DevNull}
-		if p != (platform{runtime.GOOS, runtime.GOARCH}) { // Nothing reuses these packages, so do not optimize them.
-			flags = append(flags, "-gcflags", "all=-N -l -dwarf=false")
-		}
-		if err := p.build(source, flags...); err != nil {
-			return err
-		}
-	}
-	return nil
+func (p platform) environment() []string {
+	return append(os.Environ(), "CGO_ENABLED=0", "GOOS="+p.os, "GOARCH="+p.arch)
 }
 
 func (p platform) build(source string, flags ...string) error {
 	cmd := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-buildvcs=false"}, flags, []string{"./cmd/cleat"})...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = source, os.Stdout, os.Stderr
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS="+p.os, "GOARCH="+p.arch)
+	cmd.Env = p.environment()
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("build for %s: %w", p, err)
 	}
