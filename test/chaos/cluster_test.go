@@ -19,12 +19,13 @@ const resumeMax = 8 * time.Second
 // TestChaosClusterKill kills the leader again and again, as kill -9 does.
 func TestChaosClusterKill(t *testing.T) {
 	f := newFleet(t, false)
-	f.writers()
-	p := newProgress(t, f.servers, f.book)
+	// The warm-up comes first, because its sequential puts time out beside the writers on a slow machine.
 	var memory []*process.MemoryLoad
 	for _, replicas := range []int{2, 3} {
 		memory = append(memory, process.StartMemoryLoad(t, newSession(t, f.servers[0]).js, replicas))
 	}
+	f.writers()
+	p := newProgress(t, f.servers, f.book)
 	secrets := purges.Start(t, newSession(t, f.servers[0]).js, 3)
 	var pauses []time.Duration
 	for kill := range *kills {
