@@ -23,6 +23,7 @@ type Shares struct {
 	Logins   int64 // input of the unauthenticated connections of a port, unread monitoring pages, or kept HTTP logins
 
 	ChangeWindow int64 // recent changes, for watchers
+	Recent       int64 // the newest large messages of streams, for their other consumers
 	LogCache     int64 // recent entries of the Raft logs
 	Pebble       int64 // the block cache of rocksdb buckets, from which Pebble also takes its memtables
 
@@ -56,6 +57,7 @@ func Divide(limit int64) Shares {
 		Logins:   share(3, 128),
 
 		ChangeWindow: share(8, 64),
+		Recent:       share(1, 32),
 		LogCache:     share(6, 64),
 		Pebble:       share(15, 160),
 
@@ -75,7 +77,7 @@ func (s Shares) OrUnlimited() Shares {
 // Sum returns the total of the shares.
 func (s Shares) Sum() int64 {
 	return s.Uploads + s.Batches + s.Writes + s.Reads + s.Requests + s.Pulls + s.Output + s.Restores + s.Logins +
-		s.ChangeWindow + s.LogCache + s.Pebble
+		s.ChangeWindow + s.Recent + s.LogCache + s.Pebble
 }
 
 // Backlogs returns the part of Output that slow clients can fill. The rest is for clients that keep up, and for

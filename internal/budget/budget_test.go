@@ -29,7 +29,7 @@ func TestSharesFitTheLimit(t *testing.T) {
 				t.Errorf("limit %d: %s has %d bytes, which is not between its shares of a smaller limit and of none", limit, name, bytes)
 			}
 		}
-		if sum != s.Sum() || sum > limit/100*96 {
+		if sum != s.Sum() || sum > limit/100*97 {
 			t.Errorf("limit %d: the shares add up to %d, and Sum returns %d", limit, sum, s.Sum())
 		}
 		if 4*s.MemTable() > s.Pebble || 2*s.Backlogs() > s.Output || s.Writes < 16<<20 {
@@ -44,7 +44,7 @@ func TestSharesWithoutLimit(t *testing.T) {
 	if s != Divide(0) || s != (Shares{}).OrUnlimited() || s.Limit != 0 {
 		t.Errorf("the ways to say that there is no limit differ: %+v", s)
 	}
-	if got := s.Sum() >> 20; got != 8400 {
+	if got := s.Sum() >> 20; got != 8432 {
 		t.Errorf("the shares add up to %d MiB, which docs/dev/limits.md must state", got)
 	}
 }

@@ -82,6 +82,7 @@ type Host interface {
 // Service runs the consumers of all streams.
 type Service struct {
 	packed   *budget.Counter // the memory of packed listings
+	recent   *budget.Counter // the large messages in Set.recent
 	opts     Options
 	clock    clock
 	failover *failover // nil before the service is started
@@ -101,7 +102,7 @@ type Service struct {
 func New(o Options) *Service {
 	s := &Service{
 		opts: o, clock: clock{wall: o.WallClock}, budget: changelog.NewBudget(cmp.Or(o.ChangeLogBytes, o.Tenants.Budget.ChangeWindow)),
-		packed: budget.NewCounter(o.Tenants.Budget.PackedListings),
+		packed: budget.NewCounter(o.Tenants.Budget.PackedListings), recent: budget.NewCounter(o.Tenants.Budget.Recent),
 
 		sets:      make(map[Group]*Set),
 		throttled: throttled{sets: make(map[*Set]map[*Consumer]struct{})},

@@ -148,7 +148,7 @@ func (s *Set) load(r storage.Reader, seq uint64) (storage.Message, error) {
 	}
 	m, err := r.Load(seq)
 	if err == nil && m.Omitted == 0 && seq+recentMsgs > r.State().LastSeq {
-		slot.Store(newRecent(m))
+		slot.Store(newRecent(m, s.svc.recent))
 	}
 	return m, err
 }
