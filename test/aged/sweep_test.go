@@ -2,23 +2,13 @@
 
 package aged
 
-import (
-	"fmt"
-	"regexp"
-	"time"
-
-	"github.com/nats-io/nats.go/jetstream"
-
-	"github.com/cleatkv/cleat/test/wait"
-)
+import "github.com/nats-io/nats.go/jetstream"
 
 // More than 1 GiB remains after the purge. The purged values are spread, so that the sweep must rewrite every block and table.
 const (
 	sweptValues, sweptValueBytes = 8800, 128 << 10
 	purgedEvery                  = 16
 )
-
-var nothingToSweep = regexp.MustCompile(`(?m)^cleat_sweep_pending_seconds\S* 0$`)
 
 // prepareSweep fills a large bucket. Its task purges keys there and in the aged bucket, and waits until all servers have swept both.
 func (r *run) prepareSweep() func() {
@@ -36,26 +26,13 @@ func (r *run) prepareSweep() func() {
 	r.must(err)
 	return func() {
 		r.must(stream.Purge(r.b.Context(), jetstream.WithPurgeSubject("$KV."+large.Name+".purged.*")))
-		r.cleat("kv", "purge", r.Name, "busy.0", "--force", "--wait=30m") // Earlier tasks may have used its free sweep.
-		r.awaitSweeps()
+		// The metric of pending sweeps would not reach 0, because those of the earlier tasks may wait for their budget.
+		r.cleat("kv", "purge", r.Name, "busy.0", "--force", "--wait=30m")
+		r.cleat("kv", "purge", large.Name, "purged.0", "--force", "--wait=30m")
 		info, err := stream.Info(r.b.Context())
 		r.must(err)
-		if want := uint64(sweptValues - sweptValues/purgedEvery); info.State.Msgs != want {
-			r.b.Errorf("the large bucket has %d values after the sweep, want %d", info.State.Msgs, want)
+		if want := uint64(sweptValues - sweptValues/purgedEvery + 1); info.State.Msgs != want {
+			r.b.Errorf("the large bucket has %d values and markers after the sweep, want %d", info.State.Msgs, want)
 		}
-	}
-}
-
-func (r *run) awaitSweeps() {
-	time.Sleep(time.Second) // The followers apply the purges.
-	for _, s := range r.servers {
-		r.must(wait.Poll(30*time.Minute, func() error {
-			time.Sleep(time.Second)
-			page, err := s.Get("/metrics")
-			if err == nil && !nothingToSweep.MatchString(page) {
-				err = fmt.Errorf("%s is still sweeping", s.Name)
-			}
-			return err
-		}))
 	}
 }
