@@ -87,14 +87,10 @@ func (c *Client) IsTool() bool {
 }
 
 // NoteRequest records when the client sent a request that may have to wait, on a clock of the caller's choice.
-func (c *Client) NoteRequest(at int64) {
-	if c.requested.Load() != at {
-		c.requested.Store(at)
-	}
-}
+func (c *Client) NoteRequest(at time.Duration) { c.requested.Store(int64(at)) }
 
 // LastRequest returns the time that was last passed to NoteRequest, or 0.
-func (c *Client) LastRequest() int64 { return c.requested.Load() }
+func (c *Client) LastRequest() time.Duration { return time.Duration(c.requested.Load()) }
 
 // HasOnlyInboxes reports whether all of the client's subscriptions are for replies. reply is the reply address of one
 // of its requests, which reveals a custom inbox prefix.

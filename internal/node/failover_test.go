@@ -102,6 +102,28 @@ func TestCutOffServerDismissesRequesters(t *testing.T) {
 	}
 }
 
+// The server checks for clients to disconnect every 500 ms. A request's deadline can fall just before a check.
+func TestCutOffServerAnswersBeforeItDisconnects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newPartitionableCluster(t, "")
+		defer c.partition.heal()
+		c.partition.set(1)
+		var all sync.WaitGroup
+		for i := range 200 {
+			nc, _ := c.connect(1)
+			all.Go(func() {
+				delay := 2*time.Second + time.Duration(i)*5*time.Millisecond
+				time.Sleep(delay)
+				_, err := nc.RequestWithContext(c.timeout(6*time.Second), "$JS.API.STREAM.INFO.KV_B", nil)
+				if err != nil {
+					t.Errorf("the request after %s got no reply: %v", delay, err)
+				}
+			})
+		}
+		all.Wait()
+	})
+}
+
 // rawWatch creates the consumer of a watch, which delivers to an inbox that outlives the connection.
 func (c leaseCluster) rawWatch(i int, bucket string) (*nats.Conn, *nats.Subscription) {
 	nc, sub := c.resubscribe(i, nats.NewInbox())

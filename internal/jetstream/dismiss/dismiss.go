@@ -83,8 +83,7 @@ type Service struct {
 
 	outage atomic.Pointer[outage] // nil unless this server cannot serve what others may
 	drain  atomic.Pointer[drain]  // nil unless this server is sidelined
-	epoch  time.Time
-	clock  atomic.Int64 // the time of the last check, since epoch; cheaper to read than the system's
+	epoch  time.Time              // the origin of broker.Client.LastRequest
 
 	mu      sync.Mutex
 	clients map[*broker.Client]*reliance
@@ -191,7 +190,6 @@ func (s *Service) run() {
 }
 
 func (s *Service) check(now time.Time) {
-	s.clock.Store(int64(now.Sub(s.epoch)))
 	s.announceEnded(now)
 	p := s.opts.Cluster.Progress()
 	s.drainClients(p, now)
@@ -213,7 +211,7 @@ func (s *Service) check(now time.Time) {
 	s.mu.Unlock()
 	closed := 0
 	for c := range due { // order: each is independent
-		answered := time.Duration(s.clock.Load()-c.LastRequest()) >= heldMax
+		answered := now.Sub(s.epoch)-c.LastRequest() >= heldMax
 		if conn := c.Dismissible(); conn != nil && answered && !now.Before(o.closeAt(c.Opened())) {
 			conn.Dismiss(broker.DismissIsolated)
 			closed++

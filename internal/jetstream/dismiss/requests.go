@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// heldMax is the longest time that a request waits for a leader before it gets an error. It includes the resolution
-	// of Service.clock.
-	heldMax = forward.LeaderTimeout + forward.ReadRetryAfter + checkEvery
+	// heldMax is the longest time that a request waits for a leader before it gets an error. Deadlines are enforced
+	// periodically, so the error can be late.
+	heldMax = forward.LeaderTimeout + forward.ReadRetryAfter + 250*time.Millisecond
 
 	// replyWithin is the time allowed for sending the error of a request that does not wait.
 	replyWithin = 100 * time.Millisecond
@@ -82,7 +82,7 @@ func (s *Service) Refuses(m *broker.Msg, cs *cluster.Stream) bool {
 	}
 	o := s.outage.Load()
 	if o == nil {
-		m.Client.NoteRequest(s.clock.Load())
+		m.Client.NoteRequest(time.Since(s.epoch))
 		return false
 	}
 	var b bucket
@@ -92,7 +92,7 @@ func (s *Service) Refuses(m *broker.Msg, cs *cluster.Stream) bool {
 	now := time.Now()
 	if o.since(b).IsZero() {
 		if !o.affects(bucket{}, now) {
-			m.Client.NoteRequest(s.clock.Load()) // The stream may be about to lose its leader.
+			m.Client.NoteRequest(time.Since(s.epoch)) // The stream may be about to lose its leader.
 		}
 		return false
 	}
@@ -107,7 +107,7 @@ func (s *Service) Refuses(m *broker.Msg, cs *cluster.Stream) bool {
 	if o.affects(b, now) && (s.moves(m.Client, k, m.Reply) || k == inspection && !s.opts.KeepRequesters()) || s.urgent(o, m.Client, now) {
 		return true
 	}
-	m.Client.NoteRequest(s.clock.Load())
+	m.Client.NoteRequest(time.Since(s.epoch))
 	return false
 }
 
