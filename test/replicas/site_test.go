@@ -2,10 +2,12 @@ package replicas
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -130,3 +132,20 @@ func (s *site) expect(t *testing.T, stream string, has, reports int) {
 		return nil
 	})
 }
+
+// deleteAll deletes the last buckets of account A, and waits until every server has counted the freed quota.
+func (s *site) deleteAll(t *testing.T, buckets string) {
+	t.Helper()
+	s.run(t, "for b in "+buckets+"; do cleat kv del $b --force; done")
+	for _, server := range s.Servers {
+		wait.For(t, "the quota to be free", func() error {
+			page, err := server.Get("/metrics")
+			if err == nil && !quotaFree.MatchString(page) {
+				err = errors.New("a server still counts the deleted buckets")
+			}
+			return err
+		})
+	}
+}
+
+var quotaFree = regexp.MustCompile(`(?m)storage_quota_used_ratio\{account="A".*storage="file".*\} 0$`)

@@ -61,13 +61,15 @@ func TestRestoreAndAdoptionUnderQuotaKeepTheirCount(t *testing.T) {
 		}
 		if strings.Contains(command, "adopt") {
 			s.expect(t, "KV_m", 1, 1)
+			s.run(t, "cleat kv del m --force")
 		}
-		s.run(t, "for b in a b c; do cleat kv del $b --force; done")
+		s.deleteAll(t, "a b c")
 	}
 	s.run(t, "cleat kv add b; nats stream backup KV_b copy --no-progress; cleat kv del b --force; nats stream restore copy --no-progress")
 	s.expect(t, "KV_b", 3, 1)
 	s.run(t, "for k in 1 2 3 4; do cleat kv put b $k --file value; done >/dev/null; cleat kv backup b full; nats stream backup KV_b raised --no-progress")
-	s.run(t, "cleat kv del b --force; cleat backup restore backups --bucket a --bucket c")
+	s.deleteAll(t, "b")
+	s.run(t, "cleat backup restore backups --bucket a --bucket c")
 	s.fail(t, "nats stream restore raised --no-progress", "it has 3 replicas, and cleat's --replicas 1 restores it with one")
 	s.fail(t, "cleat kv restore full", "restore with one replica: add --replicas 1")
 	s.run(t, "cleat kv restore full --replicas 1; for b in a b c; do cleat kv del $b --force; done", "cleat kv edit b --replicas 3")
