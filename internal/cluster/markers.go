@@ -17,9 +17,8 @@ const (
 	compactPasses   = 20
 	compactEveryMax = time.Minute
 
-	// A round of a compaction has one more batch for each writesPerBatch revisions that were stored during the last.
-	writesPerBatch    = 200
-	compactBatchesMax = 16
+	// A round of a compaction examines a quarter more markers than revisions were stored during the last, up to this number.
+	compactRoundMax = 4096
 
 	// markerPause leaves time for clients between two steps of a compaction or of indexing.
 	markerPause = time.Millisecond
@@ -88,7 +87,8 @@ func (s *Stream) compactMarkers(now time.Time) {
 			// One batch per round trip would fall behind writers that pipeline, so a round grows with their writes.
 			written := m.State().LastSeq - last
 			last += written
-			if !s.compactRound(&pass, int(min(1+written/writesPerBatch, compactBatchesMax))) {
+			batch := stream.StepSizesOf(s.Config()).Compacted
+			if !s.compactRound(&pass, 1+int(min(written+written/4, compactRoundMax-1))/batch) {
 				return
 			}
 		}

@@ -264,6 +264,7 @@ func (rc *reconciler) openReplica(s *Stream) error {
 	l.machine.OnPurge(func(index uint64) { rc.c.stores.sweeps.NotePurge(s.id, index) })
 	err := s.start(replica.Config{
 		ID: l.id, Machine: l.machine, First: len(a.Genesis) > 0 && a.Genesis[0] == l.id, Clock: s.logTime, Weight: stream.Weight,
+		EntryCommands: stream.EntryCommands(&a.Config),
 	})
 	rc.c.repairer.opened(s, l.id, err)
 	if err != nil {

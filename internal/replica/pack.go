@@ -90,8 +90,8 @@ func (p *pack) release() {
 	p.buffer, p.data = nil, nil
 }
 
-func (p *pack) full(next int) bool {
-	return len(p.waiters) >= packCommandsMax || p.weight >= EntryWeight || p.displaced >= EntryDisplacedMax ||
+func (p *pack) full(next, commandsMax int) bool {
+	return len(p.waiters) >= commandsMax || p.weight >= EntryWeight || p.displaced >= EntryDisplacedMax ||
 		len(p.waiters) > 0 && len(p.data)+next > packBytesMax
 }
 

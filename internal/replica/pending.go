@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 )
@@ -19,6 +20,7 @@ type pendingProposals struct {
 	closed    error
 	budget    *Budget
 	weigh     func(command []byte) int // Config.Weight
+	perEntry  int                      // Config.EntryCommands
 
 	reserved atomic.Int64 // see Replica.Reserve; includes the batches in flight
 }
@@ -40,7 +42,7 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 		return false, ErrOverloaded
 	}
 	n := len(in.batches)
-	if n == 0 || in.batches[n-1].full(size) {
+	if n == 0 || in.batches[n-1].full(size, cmp.Or(in.perEntry, packCommandsMax)) {
 		in.batches = append(in.batches, newPack(in.usual))
 		n++
 	}

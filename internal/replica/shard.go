@@ -204,8 +204,8 @@ func (s *Shard) Turn(tick bool) {
 		return
 	}
 	now := s.env.Now()
+	s.shareTurn()
 	for _, r := range s.dirty {
-		r.applyTime = 0
 		r.grantor.release()
 		r.proposePacks(now)
 		r.reads.askReads()

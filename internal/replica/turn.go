@@ -15,12 +15,36 @@ const (
 	// applyTimeDefault is the time after which a replica starts no further entry in the same turn.
 	applyTimeDefault = 2 * time.Millisecond
 
+	// turnsSkippedMax bounds how many turns in a row a slow replica applies nothing. Each turn visits every replica with a
+	// backlog, so the cost would otherwise grow with the square of their number.
+	turnsSkippedMax = 7
+
 	// postponedMax is more than the appends that a leader has in flight. Further ones are dropped, which Raft tolerates.
 	postponedMax = 1024
 )
 
+// shareTurn gives each replica its time for this turn. Of those that ran out of time when they last applied entries, only
+// the one that has waited longest gets any. A request needs several turns, and each would otherwise take one long entry
+// of every such replica.
+func (s *Shard) shareTurn() {
+	var next *Replica
+	for _, r := range s.dirty {
+		if r.slow && (next == nil || r.skipped > next.skipped) {
+			next = r
+		}
+	}
+	for _, r := range s.dirty {
+		r.applyTime = 0
+		if r.skipped++; !r.slow || r == next || r.skipped > turnsSkippedMax {
+			r.skipped = 0
+		}
+	}
+}
+
 // outOfTime reports whether the replica has used up its share of the current turn.
-func (r *Replica) outOfTime() bool { return r.applyTime >= cmp.Or(r.cfg.ApplyTime, applyTimeDefault) }
+func (r *Replica) outOfTime() bool {
+	return r.skipped > 0 || r.applyTime >= cmp.Or(r.cfg.ApplyTime, applyTimeDefault)
+}
 
 // applySome applies entries until the replica is out of time or fails, and returns how many it has applied.
 func (r *Replica) applySome(entries []*pb.Entry) (n int) {
@@ -31,6 +55,7 @@ func (r *Replica) applySome(entries []*pb.Entry) (n int) {
 			break
 		}
 		r.applyTime += max(r.shard.clock()-began, time.Nanosecond)
+		r.slow = r.outOfTime()
 	}
 	return n
 }

@@ -7,6 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/cleatkv/cleat/internal/wal"
 )
 
 // slowRegister takes a second of the shard's clock for each entry.
@@ -63,6 +65,43 @@ func TestBacklogDelaysNoOtherGroup(t *testing.T) {
 	}
 }
 
+func TestSlowGroupsTakeTurns(t *testing.T) {
+	for _, groups := range []int{2, 3, turnsSkippedMax + 1, 30} {
+		b := newSteppedBench(t, vfs.NewMem())
+		var machines []*slowRegister
+		spent := func() (sum time.Duration) {
+			for _, m := range machines {
+				sum += m.spent
+			}
+			return sum
+		}
+		b.shard.clock = spent
+		for i := range wal.GroupID(groups) {
+			m := &slowRegister{register: b.steppedGenesis(7+i, 1, 2, 3)}
+			machines = append(machines, m)
+			commands := slices.Repeat([]string{"slow"}, backlogEntries)
+			b.shard.Receive(b.open(7+i, 1, m, 99), entries(2, 1, 5, GenesisIndex, GenesisTerm, GenesisIndex+backlogEntries, commands...))
+		}
+		b.turns()
+		b.sync()
+		b.shard.Turn(false) // No group is known to be slow yet.
+		const rounds = 5
+		period := min(groups, turnsSkippedMax+1)
+		for range rounds * period {
+			before := spent()
+			b.shard.Turn(false)
+			if took := spent() - before; groups == period && took != time.Second {
+				t.Fatalf("with %d groups, a turn took %v, want the time of one entry", groups, took)
+			}
+		}
+		for i, m := range machines {
+			if len(m.values) < 1+rounds {
+				t.Errorf("group %d of %d has applied only %d entries", i, groups, len(m.values))
+			}
+		}
+	}
+}
+
 func TestBacklogSlowsTheLeader(t *testing.T) {
 	b := newSteppedBench(t, vfs.NewMem())
 	r, slow := b.backlogged()
@@ -111,6 +150,22 @@ func TestWeightBoundsEntriesAndRounds(t *testing.T) {
 	if last.result != 100 || r.applied != before+50 {
 		t.Errorf("%v commands in %d entries, want 100 in 50", last.result, r.applied-before)
 	}
+}
+
+func TestEntryCommandsBoundEntriesButNotRounds(t *testing.T) {
+	b := newBench(t, vfs.NewMem())
+	r := b.open(7, 1, b.genesis(7, 1), 99)
+	r.pending.perEntry = 4
+	b.until("leads", func() bool { return r.Status().Leading })
+	var last *outcome
+	for range 100 {
+		last = b.propose(r, "x")
+	}
+	b.shard.Turn(false)
+	if n := len(r.inflight.batches); n != 25 {
+		t.Errorf("the first round has %d entries, want 25", n)
+	}
+	b.until("answered", func() bool { return last.result == 100 })
 }
 
 func TestDisplacedBytesBoundEntriesAndFlights(t *testing.T) {

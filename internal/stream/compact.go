@@ -75,7 +75,7 @@ func (c *Compaction) Next(s *Stream, now int64) (command []byte, err error) {
 		return nil, err
 	}
 	var previous uint64
-	for _, marker := range c.take(s) {
+	for _, marker := range c.take(s, StepSizesOf(s.Config()).Compacted) {
 		seq, subj, _ := s.engine.NextSeq(nil, marker)
 		if seq != marker || s.idleLocks.needs(s.engine, subj, marker, now) {
 			continue
@@ -96,16 +96,16 @@ func (c *Compaction) Next(s *Stream, now int64) (command []byte, err error) {
 	return command, s.Err()
 }
 
-// take returns the next markers, as far as they are indexed, and advances the pass beyond them.
-func (c *Compaction) take(s *Stream) []uint64 {
+// take returns the next markers up to the limit, as far as they are indexed, and advances the pass beyond them.
+func (c *Compaction) take(s *Stream, limit int) []uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	known := c.Left
 	if !s.markers.complete() {
 		known.To = min(known.To, s.markers.unread.From-1)
 	}
-	markers := s.markers.list(known, compactRevisionsMax)
-	if len(markers) == compactRevisionsMax {
+	markers := s.markers.list(known, limit)
+	if len(markers) == limit {
 		known.To = markers[len(markers)-1]
 	}
 	c.Left.From = max(c.Left.From, known.To+1)

@@ -223,3 +223,16 @@ func TestWindowInfoTellsShortenedFromYoung(t *testing.T) {
 	check("unrelated edit", "x", "4", 0, true)
 	check("bound raised", api.MetadataRetainBytes, "200000", 1, false)
 }
+
+func TestCompactionTakesSmallerBatchesOnRocksDB(t *testing.T) {
+	config := compactConfig(1, "1s")
+	config.Storage, config.Metadata[api.MetadataStorage] = api.FileStorage, api.StorageRocksDB
+	w := newRetainWorld(t, "rocksdb", config)
+	for i := range compactRevisionsMax {
+		w.put(fmt.Sprint("k.", i), delHeader, "")
+	}
+	w.wait(time.Minute)
+	if commands := w.compact(CompactBySetting, nil); commands != 3 || w.engine.State().Msgs != 0 {
+		t.Errorf("%d commands left %v, want 3 and no marker", commands, w.s)
+	}
+}
