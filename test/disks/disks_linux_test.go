@@ -136,7 +136,7 @@ func TestRebuildBesideRelease(t *testing.T) {
 			old := []string{*released, "server"}
 			s := newSite(t, engine, 3, old)
 			last := s.Servers[2]
-			oldRebuild, oldPut := s.medians(last)
+			oldRebuild, oldPut := s.measureRebuilds(last)
 
 			s.Servers[0].Command = nil
 			s.replace(s.Servers[0])
@@ -149,9 +149,9 @@ func TestRebuildBesideRelease(t *testing.T) {
 			s.verify(last)
 
 			last.Command = nil
-			rebuild, put := s.medians(last)
+			rebuild, put := s.measureRebuilds(last)
 			s.verify(last)
-			t.Logf("%s, %d MiB, median of %d: rebuild %s (release: %s), slowest put %s (release: %s)",
+			t.Logf("%s, %d MiB, %d rounds: median rebuild %s (release: %s), slowest put of the best round %s (release: %s)",
 				engine, *bucketMiB, *rounds, rebuild, oldRebuild, put, oldPut)
 			if rebuild > oldRebuild*11/10 || put > oldPut*11/10+20*time.Millisecond { // The slowest put varies by that much.
 				t.Error("that is worse than the release")
@@ -160,8 +160,9 @@ func TestRebuildBesideRelease(t *testing.T) {
 	}
 }
 
-// medians replaces a server several times, and returns the median rebuild time and the median of the slowest puts.
-func (s *site) medians(server *process.Server) (rebuild, put time.Duration) {
+// measureRebuilds replaces a server several times. It returns the median rebuild time, and the slowest put of the best round.
+// A stall that the rebuild causes occurs in every round, whereas the other rounds differ by a factor of five in one build.
+func (s *site) measureRebuilds(server *process.Server) (rebuild, put time.Duration) {
 	rebuilds, puts := make([]time.Duration, *rounds), make([]time.Duration, *rounds)
 	for i := range *rounds {
 		rebuilds[i], puts[i] = s.replace(server)
@@ -169,5 +170,5 @@ func (s *site) medians(server *process.Server) (rebuild, put time.Duration) {
 	s.t.Logf("rebuilds %v, slowest puts %v", rebuilds, puts)
 	slices.Sort(rebuilds)
 	slices.Sort(puts)
-	return rebuilds[*rounds/2].Round(time.Millisecond), puts[*rounds/2].Round(time.Millisecond)
+	return rebuilds[*rounds/2].Round(time.Millisecond), puts[0].Round(time.Millisecond)
 }
