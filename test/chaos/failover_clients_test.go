@@ -172,7 +172,7 @@ func (s *site) repeat(name string, operation func(context.Context) error) {
 
 // startRequester starts a nats.go client that only puts and gets.
 func (s *site) startRequester(name string, options ...nats.Option) {
-	kv, err := s.connect(options...).KeyValue(s.t.Context(), "my_kv_store")
+	kv, err := s.connect(options...).KeyValue(s.t.Context(), "colors")
 	must(s.t, err)
 	s.repeat(name, func(ctx context.Context) error {
 		_, err := kv.Put(ctx, "requests", nil)

@@ -108,7 +108,7 @@ func newSite(t *testing.T, programs string, servers int, check balancerCheck) *s
 	}
 	js := s.admin(0)
 	defer js.Conn().Close()
-	for _, name := range []string{"fleet", "services", "jobs", "my_kv_store", "bank"} {
+	for _, name := range []string{"fleet", "services", "jobs", "colors", "bank"} {
 		s.await("create bucket "+name, func() bool { // On five servers, two have no replica.
 			_, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: name, Replicas: 3})
 			return err == nil
