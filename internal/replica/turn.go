@@ -35,7 +35,8 @@ func (s *Shard) shareTurn() {
 	}
 	for _, r := range s.dirty {
 		r.applyTime = 0
-		if r.skipped++; !r.slow || r == next || r.skipped > turnsSkippedMax {
+		r.skipped++
+		if !r.slow || r == next || r.skipped > turnsSkippedMax {
 			r.skipped = 0
 		}
 	}
