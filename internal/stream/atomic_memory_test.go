@@ -26,7 +26,8 @@ func TestAtomicRemovalHoldsNoValuesBeforeItsCommit(t *testing.T) {
 		"lease":       EncodeLeases(KindLeaseExpire, lease),
 	} {
 		t.Run(name, func(t *testing.T) {
-			store, err := lsm.OpenStore(vfs.NewMem(), "d", lsm.WithCache(1<<20))
+			// On a file system in memory, the output of a background compaction would count as held.
+			store, err := lsm.OpenStore(vfs.Default, t.TempDir(), lsm.WithCache(1<<20))
 			must(t, err)
 			defer store.Close()
 			engine, err := store.Open("e", storage.Options{})
