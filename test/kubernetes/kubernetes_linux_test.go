@@ -25,7 +25,7 @@ const (
 func TestPage(t *testing.T) {
 	effort.Long(t)
 	s := newSite(t)
-	s.install()
+	s.withReleasedTool(s.install) // A new directory may use flags that the older image lacks.
 	summary := fmt.Sprintf("%-20s %13s %7s %6s %10s", "task", "longest pause", "writes", "holds", "lost holds")
 	defer func() { t.Log("\n" + summary) }()
 	for _, task := range []struct {

@@ -44,6 +44,7 @@ var previousVersion = suites.Previous().Version + ".0"
 // site is a Kubernetes cluster, and the operator's working directory.
 type site struct {
 	*testing.T
+	tool  string // the link to cleat in PATH
 	dir   string
 	env   []string
 	enter []string // the prefix of a command that must reach the cluster
@@ -59,7 +60,8 @@ func newSite(t *testing.T) *site {
 	self, err := os.Executable()
 	s.must(err)
 	bin := t.TempDir()
-	s.must(os.Symlink(current[0], filepath.Join(bin, "cleat")))
+	s.tool = filepath.Join(bin, "cleat")
+	s.must(os.Symlink(current[0], s.tool))
 	s.must(os.Symlink(self, filepath.Join(bin, "kubernetes.test")))
 	testdata := root + "/test/kubernetes/testdata"
 	s.env = append(os.Environ(),
@@ -106,6 +108,14 @@ func newSite(t *testing.T) *site {
 	s.run(`kubectl -n cleat-test wait --for condition=Ready pod/s3 --timeout 5m
 		echo s3.bucket.create -name backups | kubectl -n cleat-test exec -i s3 -- weed shell -master 127.0.0.1:9333`)
 	return s
+}
+
+// withReleasedTool runs f while the command cleat is that of the last release.
+func (s *site) withReleasedTool(f func()) {
+	s.must(os.Rename(s.tool, s.tool+".current"))
+	s.must(os.Symlink(*released, s.tool))
+	f()
+	s.must(os.Rename(s.tool+".current", s.tool))
 }
 
 // image returns the archive that a release makes of a binary.
