@@ -17,7 +17,7 @@ const (
 	compactPasses   = 20
 	compactEveryMax = time.Minute
 
-	// A round of a compaction examines a quarter more markers than revisions were stored during the last, up to this number.
+	// compactRoundMax is the approximate limit on the markers that one round of a compaction examines.
 	compactRoundMax = 4096
 
 	// markerPause leaves time for clients between two steps of a compaction or of indexing.

@@ -23,9 +23,9 @@ const (
 	postponedMax = 1024
 )
 
-// shareTurn gives each replica its time for this turn. Of those that ran out of time when they last applied entries, only
-// the one that has waited longest gets any. A request needs several turns, and each would otherwise take one long entry
-// of every such replica.
+// shareTurn decides which replicas may apply entries in this turn. A replica is slow if it ran out of time when it last
+// applied entries. All others may apply, and so may the slow one that has waited longest. A request needs several turns,
+// and would otherwise wait in each of them for one long entry of every slow replica.
 func (s *Shard) shareTurn() {
 	var next *Replica
 	for _, r := range s.dirty {

@@ -161,7 +161,7 @@ func TestRebuildBesideRelease(t *testing.T) {
 }
 
 // measureRebuilds replaces a server several times. It returns the median rebuild time, and the slowest put of the best round.
-// A stall that the rebuild causes occurs in every round, whereas the other rounds differ by a factor of five in one build.
+// The slowest put varies tenfold between the rounds of one build, so only a stall that occurs in every round is detected.
 func (s *site) measureRebuilds(server *process.Server) (rebuild, put time.Duration) {
 	rebuilds, puts := make([]time.Duration, *rounds), make([]time.Duration, *rounds)
 	for i := range *rounds {
