@@ -364,14 +364,15 @@ func (c *conn) Abort(slow bool, err error) {
 // Flushed implements broker.Conn: the last word was written. The peer sees the end of the stream,
 // and the reader goroutine wakes up to close.
 func (c *conn) Flushed() {
-	end := time.Now()
 	if late := c.leaving.Load(); late == nil {
 		c.sock.finish()
+		c.sock.nc.SetReadDeadline(time.Now())
 	} else {
-		late.finish.Do(func() { time.AfterFunc(leavePause, c.sock.finish) })
-		end = end.Add(leaveTimeout) // What the client has sent is still read.
+		late.finish.Do(func() { // Every later flush comes here too, and must not extend the deadline.
+			time.AfterFunc(leavePause, c.sock.finish)
+			c.sock.nc.SetReadDeadline(time.Now().Add(leaveTimeout)) // What the client has sent is still read.
+		})
 	}
-	c.sock.nc.SetReadDeadline(end)
 	c.release()
 }
 

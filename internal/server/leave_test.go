@@ -173,7 +173,7 @@ func TestLeavingClientThatDoesNotComeBack(t *testing.T) {
 	}
 }
 
-// A client that ignores the end of the stream gets a second leaveTimeout only if a reply awaits it.
+// A client that ignores the end of the stream gets a second leaveTimeout only if a reply awaits it. Later flushes do not extend the wait.
 func TestLeavingClientThatIsIdle(t *testing.T) {
 	t.Parallel()
 	for _, owed := range []bool{false, true} {
@@ -184,12 +184,13 @@ func TestLeavingClientThatIsIdle(t *testing.T) {
 			p := dial(t, s)
 			p.send(quiet + "SUB _INBOX.a.* 1\r\n")
 			p.until()
-			began := time.Now()
-			s.connections()[0].leave(ServerShutdown)
+			c, began := s.connections()[0], time.Now()
+			c.leave(ServerShutdown)
 			if owed {
 				s.Broker().Account(broker.GlobalAccount).Publish(nil, "_INBOX.a.1", "", nil, nil)
 			}
 			for len(s.connections()) > 0 && time.Since(began) < 4*leaveTimeout {
+				c.client.Flush() // as a ping or a new INFO does
 				time.Sleep(10 * time.Millisecond)
 			}
 			if took := time.Since(began); (took >= 2*leaveTimeout) != owed {
