@@ -74,8 +74,12 @@ func (c *Compaction) Next(s *Stream, now int64) (command []byte, err error) {
 	if _, err := s.IndexMarkers(); err != nil {
 		return nil, err
 	}
+	batch := compactRevisionsMax // A client waits for one round trip per batch.
+	if c.Mode == CompactBySetting {
+		batch = StepSizesOf(s.Config()).Compacted
+	}
 	var previous uint64
-	for _, marker := range c.take(s, StepSizesOf(s.Config()).Compacted) {
+	for _, marker := range c.take(s, batch) {
 		seq, subj, _ := s.engine.NextSeq(nil, marker)
 		if seq != marker || s.idleLocks.needs(s.engine, subj, marker, now) {
 			continue

@@ -224,15 +224,17 @@ func TestWindowInfoTellsShortenedFromYoung(t *testing.T) {
 	check("bound raised", api.MetadataRetainBytes, "200000", 1, false)
 }
 
-func TestCompactionTakesSmallerBatchesOnRocksDB(t *testing.T) {
-	config := compactConfig(1, "1s")
-	config.Storage, config.Metadata[api.MetadataStorage] = api.FileStorage, api.StorageRocksDB
-	w := newRetainWorld(t, "rocksdb", config)
-	for i := range compactRevisionsMax {
-		w.put(fmt.Sprint("k.", i), delHeader, "")
-	}
-	w.wait(time.Minute)
-	if commands := w.compact(CompactBySetting, nil); commands != 3 || w.engine.State().Msgs != 0 {
-		t.Errorf("%d commands left %v, want 3 and no marker", commands, w.s)
+func TestCompactionBatchesOnRocksDB(t *testing.T) {
+	for mode, want := range map[CompactMode]int{CompactBySetting: 3, CompactOnRequest: 1} {
+		config := compactConfig(1, "1s")
+		config.Storage, config.Metadata[api.MetadataStorage] = api.FileStorage, api.StorageRocksDB
+		w := newRetainWorld(t, "rocksdb", config)
+		for i := range compactRevisionsMax {
+			w.put(fmt.Sprint("k.", i), delHeader, "")
+		}
+		w.wait(api.CompactAge + time.Minute)
+		if commands := w.compact(mode, nil); commands != want || w.engine.State().Msgs != 0 {
+			t.Errorf("mode %d: %d commands left %d markers, want %d commands and no marker", mode, commands, w.engine.State().Msgs, want)
+		}
 	}
 }
