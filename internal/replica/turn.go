@@ -24,8 +24,8 @@ const (
 )
 
 // shareTurn decides which replicas may apply entries in this turn. A replica is slow if it ran out of time when it last
-// applied entries. All others may apply, and so may the slow one that has waited longest. A request needs several turns,
-// and would otherwise wait in each of them for one long entry of every slow replica.
+// applied entries. Of the slow replicas, only the one that has waited longest may apply; the other replicas always may.
+// Without this limit, every turn would include a long entry from each slow replica, and a request takes several turns.
 func (s *Shard) shareTurn() {
 	var next *Replica
 	for _, r := range s.dirty {

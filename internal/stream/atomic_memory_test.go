@@ -26,7 +26,7 @@ func TestAtomicRemovalHoldsNoValuesBeforeItsCommit(t *testing.T) {
 		"lease":       EncodeLeases(KindLeaseExpire, lease),
 	} {
 		t.Run(name, func(t *testing.T) {
-			// On a file system in memory, the output of a background compaction would count as held.
+			// The store is on disk, because the files of an in-memory file system would be part of the measured heap.
 			store, err := lsm.OpenStore(vfs.Default, t.TempDir(), lsm.WithCache(1<<20))
 			must(t, err)
 			defer store.Close()

@@ -13,7 +13,7 @@ type StepSizes struct {
 	Removals  uint64 // messages that a purge removes
 	Expiries  uint64 // messages that an expiry removes
 	Markers   uint64 // keys that a delete by filter visits
-	Compacted int    // markers that a compaction by setting examines
+	Compacted int    // markers that an automatic compaction examines
 	Mirrored  int    // keys whose removal a mirror repeats
 	Window    uint64 // see Configure.WindowStep
 }
