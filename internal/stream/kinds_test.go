@@ -140,6 +140,15 @@ func TestKindsSayWhatTheyRemove(t *testing.T) {
 
 var urgencyNames = map[Urgency]string{Immediate: "immediate", Deferrable: "deferrable", Refusable: "refusable"}
 
+// A server of 0.13, which runs at format 18, cannot apply a kind that was added after it.
+func TestKindsAfterTouchNeedFormat19(t *testing.T) {
+	for n, row := range kinds {
+		if kind := Kind(n); kind > KindTouch && row.name != "" && kind.Format() < 19 {
+			t.Errorf("%s needs only format %d", kind, kind.Format())
+		}
+	}
+}
+
 func TestEveryKindHasARowAnExampleAndDocumentation(t *testing.T) {
 	source, err := os.ReadFile("kinds.go")
 	if err != nil {
