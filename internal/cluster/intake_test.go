@@ -43,3 +43,24 @@ func TestIntakeIsBoundedPerAccount(t *testing.T) {
 		}
 	})
 }
+
+func TestSourceOnRocksDBGetsShortEntries(t *testing.T) {
+	runInBubble(t, "burst", func(t *testing.T) {
+		cfg := bucket("b", 1, api.FileStorage)
+		cfg.Metadata, cfg.Sources = map[string]string{api.MetadataStorage: api.StorageRocksDB}, []*api.StreamSource{{Name: "KV_origin"}}
+		s := create(t, start(t, Options{Name: "solo"}), cfg)
+		time.Sleep(time.Second)
+		before := s.Machine().Applied().Index
+		s.shard.Call(func() { time.Sleep(time.Second) })
+		time.Sleep(time.Millisecond)
+		const entries = 10
+		commands := entries * stream.EntryCommands(cfg)
+		for range commands {
+			s.Propose(stream.AppendPublish(nil, "$KV.b.k", nil, nil), WaiterFunc(func(any, error) {}))
+		}
+		eventually(t, "all are stored", func() bool { return s.Machine().State().LastSeq == uint64(commands) })
+		if n := s.Machine().Applied().Index - before; n < entries {
+			t.Errorf("%d commands took %d log entries, want at least %d", commands, n, entries)
+		}
+	})
+}

@@ -221,3 +221,21 @@ func TestUpgradedWindowGetsAStep(t *testing.T) {
 	w.checkCalls("memory")
 	w.checkErased()
 }
+
+func TestOnlyCopiesOnRocksDBLimitTheirEntries(t *testing.T) {
+	origin, rocks := &api.StreamSource{Name: "KV_origin"}, map[string]string{api.MetadataStorage: api.StorageRocksDB}
+	for name, c := range map[string]struct {
+		config api.StreamConfig
+		want   int
+	}{
+		"rocksdb mirror": {api.StreamConfig{Metadata: rocks, Mirror: origin}, 48},
+		"rocksdb source": {api.StreamConfig{Metadata: rocks, Sources: []*api.StreamSource{origin}}, 48},
+		"rocksdb bucket": {api.StreamConfig{Metadata: rocks}, 0},
+		"file mirror":    {api.StreamConfig{Mirror: origin}, 0},
+	} {
+		c.config.Storage = api.FileStorage
+		if got := EntryCommands(&c.config); got != c.want {
+			t.Errorf("%s: the limit is %d, want %d", name, got, c.want)
+		}
+	}
+}
