@@ -227,6 +227,9 @@ func TestSweepNamesItsReader(t *testing.T) {
 			c.purge(kv)
 			time.Sleep(sweepPromised + 5*time.Second)
 			c.expectPage(1, "/healthz?js-enabled-only=true&details=true", http.StatusOK, `the watcher or consumer \"stalled\" on stream KV_b of account $G`)
+			if w := sweepWarnings(c.server(1)); len(w) == 0 || w[len(w)-1].Account != "$G" {
+				c.t.Errorf("the warning about the reader is not limited to its account: %+v", w)
+			}
 			if st := c.server(1).SweepStatus(); st.Overdue == sweep.Reader {
 				c.t.Errorf("%+v", st)
 			}

@@ -134,3 +134,21 @@ func TestAllSweepsTogetherTakeHalfOfTheRoom(t *testing.T) {
 		}
 	})
 }
+
+// A sweep that began before its purge is applied would miss the purged values.
+func TestSweepWaitsUntilItsPurgeIsApplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := &fakeReplica{size: mib, stepBytes: mib}
+		s := &fakeServer{room: gib, replicas: map[wal.GroupID]*fakeReplica{1: r}}
+		s.run(t, func() {
+			s.NotePurge(1, r.Applied()+1)
+			time.Sleep(2 * time.Minute)
+			if !s.unfinished(1) {
+				t.Error("the sweep has finished")
+			}
+		})
+		if r.written > 0 {
+			t.Errorf("the sweep has written %d bytes", r.written)
+		}
+	})
+}

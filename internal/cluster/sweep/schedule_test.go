@@ -238,3 +238,14 @@ func TestRecordIsThatOfTheLastRelease(t *testing.T) {
 		t.Errorf("%+v", saved)
 	}
 }
+
+func TestSweepStartsWithinADayDespiteLastingDebt(t *testing.T) {
+	r := newRig(t, map[wal.GroupID]int64{1: mib})
+	r.charge(100 * gib)
+	r.purge(1)
+	for began := r.now; len(r.poll(time.Minute)) == 0; r.charge(100 * gib) {
+		if r.now.Sub(began) >= day {
+			t.Fatal("the sweep has not started after a day")
+		}
+	}
+}

@@ -25,3 +25,12 @@ func TestCompactionAndOwnersNeedTheWholeBucket(t *testing.T) {
 		}
 	}
 }
+
+// A demanded sweep rewrites the bucket outside the budget, so a reader must not start one.
+func TestSweepNeedsAWriteGrantForItsKey(t *testing.T) {
+	for grant, want := range map[string]string{"allow:write:b:k": "allowed", "allow:write:b:other": "refused", "allow:read:b": "refused"} {
+		if got := outcome(clientWith(t, nil, grant), "CLEAT.SWEEP.KV_b.$KV.b.k"); got != want {
+			t.Errorf("%s: a sweep is %s, want %s", grant, got, want)
+		}
+	}
+}
