@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"context"
+	"net/http"
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/sys/preauth"
@@ -17,5 +19,16 @@ func TestKeptLoginsAreBounded(t *testing.T) {
 	}
 	if k.put(&login{conn: c.conn}, 2) != c || k.take(a.conn) != a {
 		t.Error("a connection has two logins")
+	}
+}
+
+// An increment that may have been applied would count twice.
+func TestWriteWithAnUnknownOutcomeIsNotRepeatedAfterAnEdit(t *testing.T) {
+	edited := func() bool { return true }
+	if mayBeOutdated(unlessUnknown(context.DeadlineExceeded), edited) {
+		t.Error("a write without a reply is repeated")
+	}
+	if !mayBeOutdated(failf(http.StatusNotFound, "key not found"), edited) {
+		t.Error("a refused request is not repeated")
 	}
 }
