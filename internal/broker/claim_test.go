@@ -382,3 +382,28 @@ func TestForwardedGetsAreBounded(t *testing.T) {
 		}
 	})
 }
+
+// This server cannot tell whether the requester has lost its permissions meanwhile.
+func TestReplyToAForwardedRequestWaitsOnlyBriefly(t *testing.T) {
+	inCrowdedSite(t, func(s *crowdedSite) {
+		socket, claim := s.connect(mbit/10), new(Claim)
+		s.get(socket, "first")
+		request := Request{Reply: socket.inbox, Retry: func(done func()) { claim.Release(); done() }, Refuse: func() { s.refused.Add(1) }}
+		if claim.Admit(s.Account, socket.inbox, payload("second", valueSize)) || !claim.Defer(s.Account, request) {
+			s.Fatal("the reply is not deferred")
+		}
+		time.Sleep(2 * relayedWaitMax)
+		if s.refused.Load() != 1 {
+			s.Error("the reply is not refused")
+		}
+	})
+}
+
+func TestPayloadsWithTheSameHashStayApart(t *testing.T) {
+	all := &New().payloads
+	first, second := payload("first", sharedMin), payload("second", sharedMin)
+	all.byHash[all.hash(second)], _ = all.share(first)
+	if p, _ := all.share(second); !bytes.Equal(p.data(), second) {
+		t.Errorf("the second payload begins with %.10q", p.data())
+	}
+}

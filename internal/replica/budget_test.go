@@ -52,3 +52,15 @@ func TestBudgetSpansAccounts(t *testing.T) {
 		}
 	}
 }
+
+func TestServerBudgetAdmitsOneCommandAboveItsLimit(t *testing.T) {
+	const size = 16 << 20
+	account := &Budget{Limit: 4 * size, Server: &Budget{Limit: size / 2}}
+	if !account.Fits(0, size) {
+		t.Fatal("the first command is refused")
+	}
+	account.Add(size)
+	if account.Fits(0, size) {
+		t.Error("the second command is admitted")
+	}
+}

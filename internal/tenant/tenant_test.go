@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/budget"
 )
 
 // Whatever the others take, an account that holds nothing gets its minimum, and the total stays bounded.
@@ -113,4 +114,50 @@ func TestJobCountsAsTheRequestsThatItAnswers(t *testing.T) {
 			t.Errorf("%d requests are left", q.Len())
 		}
 	})
+}
+
+func TestQueuesOfAllAccountsShareTheirMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const limit, size = 4 << 20, 100 << 10
+		r, release := NewRegistry(nil), make(chan struct{})
+		defer r.Close()
+		r.SetBudget(r.Budget, budget.NewCounter(limit))
+		block := func(*broker.Batch) { <-release }
+		for _, account := range []string{"a", "b"} {
+			q := &r.Get(account).Requests
+			for range q.limit {
+				q.Do(0, block)
+			}
+			synctest.Wait()
+			for range 2 * limit / size {
+				q.Do(size, block)
+			}
+			if free := r.Requests.Free(); q.Len() == 0 || free < 0 {
+				t.Errorf("account %s has queued %d jobs, and %d bytes are free", account, q.Len(), free)
+			}
+		}
+		close(release)
+		synctest.Wait()
+		if free := r.Requests.Free(); free != limit {
+			t.Errorf("%d bytes are still counted", limit-free)
+		}
+	})
+}
+
+func TestFewJobsBypassAQueueAtATime(t *testing.T) {
+	r := NewRegistry(nil)
+	defer r.Close()
+	q := &r.Get("a").Gets
+	for i := range bypassesPerWorker * q.limit {
+		if !q.Bypass() {
+			t.Fatalf("job %d must wait", i)
+		}
+	}
+	if q.Bypass() {
+		t.Error("a job beyond the limit bypasses the queue")
+	}
+	q.EndBypass()
+	if !q.Bypass() {
+		t.Error("the place of a finished job is not free")
+	}
 }

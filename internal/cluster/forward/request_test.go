@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/budget"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 )
@@ -111,6 +112,25 @@ func TestRequestLeavesAFormerLeader(t *testing.T) {
 		}
 		if *outcome != "Asb" {
 			t.Errorf("outcome %q", *outcome)
+		}
+	})
+}
+
+func TestRetriesStayWithinTheirMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const limit, size = 1 << 20, 100 << 10
+		r := NewRequests(newWorld(t).nodes[1].router, nil)
+		defer r.Close()
+		r.Memory = budget.NewCounter(limit)
+		for range 2 * limit / size {
+			r.Retry(Owner{Account: "A", Bytes: size}, time.Now().Add(time.Second), func() {}, func() bool { return false })
+		}
+		if free := r.Memory.Free(); free < 0 || free > limit/2 {
+			t.Errorf("%d of %d bytes are free", free, limit)
+		}
+		pause(2 * time.Second)
+		if free := r.Memory.Free(); free != limit {
+			t.Errorf("%d bytes are still counted after the deadline", limit-free)
 		}
 	})
 }
