@@ -210,3 +210,17 @@ func TestIncrementOfAMirrorChangesItsOrigin(t *testing.T) {
 		t.Errorf("a mirror of a mirror returned %v", err)
 	}
 }
+
+func TestFallbackObeysOrRefusesEachOption(t *testing.T) {
+	r := newCounterRig(t, "fallback")
+	_, err := r.counters.Increment(r.ctx, "n", api.IncrementRequest{IncrementOptions: api.IncrementOptions{MustExist: true}})
+	if !natskv.HasCode(err, api.ErrNoMessageFound.ErrCode) || r.last("n").Exists() {
+		t.Errorf("with must_exist: error %v, want a missing key that stays missing", err)
+	}
+	r.put("n", "1", nats.Header{header.TTL: {"1h"}})
+	before := r.last("n")
+	_, err = r.counters.Increment(r.ctx, "n", api.IncrementRequest{IncrementOptions: api.IncrementOptions{KeepExpiry: true}})
+	if !natskv.Denied(err) || !r.last("n").Same(before) {
+		t.Errorf("with keep_expiry: error %v, want a denial and no change", err)
+	}
+}

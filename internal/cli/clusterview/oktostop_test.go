@@ -104,3 +104,28 @@ func TestFullDisksAreCriticalWhenPutsAreRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestAcceptMemoryLossAcceptsNothingElse(t *testing.T) {
+	for name, c := range map[string]struct {
+		change      func(*View)
+		forGood, ok bool
+	}{
+		"healthy":               {func(*View) {}, false, true},
+		"no quorum":             {func(v *View) { v.Groups[0].Members[0].Current = false }, false, false},
+		"only replica on disk":  {func(*View) {}, true, false},
+		"nothing else for good": {func(v *View) { v.Groups[1].Leader = "n1" }, true, true},
+	} {
+		v := sampleView()
+		v.Meta.Others = []*api.PeerInfo{{Name: "n2", Current: true}, {Name: "n3", Current: true}}
+		v.Groups = append(v.Groups, &Group{Account: "A", Stream: "KV_cache", Leader: "n3", Replicas: 1, Bytes: 1, storage: api.MemoryStorage})
+		c.change(v)
+		r, err := v.OKToStop("n3", c.forGood)
+		if err != nil || r.OK {
+			t.Fatalf("%s: before the loss is accepted: %+v, %v", name, r, err)
+		}
+		r.AcceptMemoryLoss()
+		if r.OK != c.ok {
+			t.Errorf("%s: %+v, want OK to be %t", name, r, c.ok)
+		}
+	}
+}
