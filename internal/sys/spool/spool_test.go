@@ -232,3 +232,19 @@ func TestUploadLargerThanTheShare(t *testing.T) {
 		t.Errorf("%d and %d bytes are left", s.arriving.total, s.complete.total)
 	}
 }
+
+func TestFirstUploadOfAnOwnerWaitsForAFullShare(t *testing.T) {
+	const limit = 1 << 20
+	g := newGate(limit)
+	first := g.request("a", limit, nil)
+	second := g.request("b", limit/4, nil)
+	if g.total != limit {
+		t.Fatalf("%d bytes are granted, want %d", g.total, limit)
+	}
+	first.release()
+	select {
+	case <-second.granted:
+	default:
+		t.Error("the upload still waits after the share is free")
+	}
+}
