@@ -99,3 +99,43 @@ func TestTurnHoldsUpOnlyItsKeysAndOnlyBriefly(t *testing.T) {
 		t.Errorf("the counter is %s", got)
 	}
 }
+
+// updateBehind runs fn in a transaction, and requires that it waits for the obstacle that its first run sets up.
+func updateBehind(t *testing.T, fn func(b *cleatkv.Bucket, tx *cleatkv.Tx, block func(awaited func() bool, end func())) error) {
+	r := newRig(t, "", jetstream.KeyValueConfig{})
+	var awaited func() bool
+	var end func()
+	blocked, done := make(chan struct{}), make(chan error, 1)
+	go func() {
+		done <- r.b.Update(r.ctx, func(tx *cleatkv.Tx) error {
+			return fn(r.b, tx, func(a func() bool, e func()) {
+				awaited, end = a, e
+				close(blocked)
+			})
+		})
+	}()
+	<-blocked
+	wait.True(t, "the transaction to wait or end", func() bool { return awaited() || len(done) > 0 })
+	if len(done) > 0 {
+		t.Error("the transaction has not waited")
+	}
+	end()
+	check(<-done)
+}
+
+func TestNewTransactionDoesNotOvertakeATurn(t *testing.T) {
+	var first sync.Once
+	updateBehind(t, func(_ *cleatkv.Bucket, tx *cleatkv.Tx, block func(func() bool, func())) error {
+		_, err := tx.Add("n", 1)
+		first.Do(func() { block(cleatkv.HoldTurn(tx)) })
+		return err
+	})
+}
+
+func TestGetOfManyKeysWaitsForRoomForItsReply(t *testing.T) {
+	var first sync.Once
+	updateBehind(t, func(b *cleatkv.Bucket, tx *cleatkv.Tx, block func(func() bool, func())) error {
+		first.Do(func() { block(cleatkv.FillReplyWindow(b)) })
+		return errorOf(tx.GetMany("a", "b"))
+	})
+}

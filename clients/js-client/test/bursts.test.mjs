@@ -68,6 +68,14 @@ it("stores writes in the order of their calls, also across a reconnect", async (
   assert.deepEqual(revisions, revisions.toSorted((x, y) => x - y));
 });
 
+it("lets no put overtake a touch that waits for room for its reply", async (t) => {
+  const { b } = await fresh(t, steady);
+  await b.put("k", "old");
+  const patient = { timeout: 120_000 };
+  const [, touched, revision] = await Promise.all([times(300, () => b.get("k", patient)), b.touch("k", patient), b.put("k", "new", patient)]);
+  assert.ok(touched.revision < revision, `the touch has revision ${touched.revision}, and the later put ${revision}`);
+});
+
 it("lets many calls share a signal without a warning", async (t) => {
   const { b } = await fresh(t);
   const warn = t.mock.method(process, "emitWarning").mock;

@@ -19,6 +19,8 @@ from test_client import ignore, until
 import cleatkv
 import cleatkv.sync
 from cleatkv import Conflict, Denied, Event, Lost, OutcomeUnknown, Timeout, Unsupported
+from cleatkv._gate import Gate
+from cleatkv._transport import Lane
 
 
 async def do(result):
@@ -443,6 +445,11 @@ class BurstTest(ServerTest):
             await asyncio.sleep(0.005)
             time.sleep(0.05)
         self.assertEqual((sum(await gets), self.errors), (200_000_000, []))
+
+    async def test_gate_admits_only_the_replies_that_a_server_keeps(self):
+        for reply, limit in ("ack", 512), ("value", 32), ("values", 4):
+            gate = Gate(Lane("b", reply), max_payload=1 << 20)
+            self.assertEqual(sum(gate.try_enter() for _ in range(1000)), limit, reply)
 
     async def test_canceled_calls_leave_the_queue(self):
         for _ in range(20):

@@ -53,6 +53,15 @@ describe("writes", { concurrency: true, timeout: 60_000 }, () => {
     assert.equal(await get("ordered"), "19");
   });
 
+  it("do not overtake an earlier put that has to be sent again", async () => {
+    const revision = (await put("overtaken", "old")).json().seq;
+    await withLock(nc, "js", "lock.overtaken", (held) => Promise.all([
+      held.put("overtaken", "first"), // Its first attempt only learns the key's revision.
+      assert.rejects(held.put("overtaken", "second", { revision }), { code: "conflict" }),
+    ]), long);
+    assert.equal(await get("overtaken"), "first");
+  });
+
   it("are interrupted by a loss, which withLock throws", async () => {
     let signal;
     await assert.rejects(withLock(nc, "js", "lock.thrown", async (held) => {

@@ -1,0 +1,36 @@
+package cleatkv
+
+import "github.com/cleatkv/cleat/internal/natskv"
+
+// HoldTurn takes a turn without a time limit for the keys of tx. awaited reports whether another writer has queued behind it.
+func HoldTurn(tx *Tx) (awaited func() bool, end func()) {
+	t := turns.join(tx.claims())
+	return func() bool {
+		turns.mu.Lock()
+		defer turns.mu.Unlock()
+		for k := range t.claims { // order: any key will do
+			if w := turns.keys[k].writer; w != nil && w != t {
+				return true
+			}
+		}
+		return false
+	}, t.leave
+}
+
+// FillReplyWindow takes all room for replies on the connection of b. awaited reports whether a request waits for room.
+func FillReplyWindow(b *Bucket) (awaited func() bool, end func()) {
+	w := natskv.Shared[replyWindow](b.api.Conn())
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.active += windowMax
+	awaited = func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return len(w.waiting) > 0
+	}
+	return awaited, func() {
+		for range windowMax {
+			w.leave(0)
+		}
+	}
+}
