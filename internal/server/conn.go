@@ -370,7 +370,7 @@ func (c *conn) Flushed() {
 	} else {
 		late.finish.Do(func() { // Every later flush comes here too, and must not extend the deadline.
 			time.AfterFunc(leavePause, c.sock.finish)
-			c.sock.nc.SetReadDeadline(time.Now().Add(leaveTimeout)) // What the client has sent is still read.
+			c.readRemainder()
 		})
 	}
 	c.release()

@@ -18,7 +18,7 @@ import (
 //  2. It reads and executes what the client has already sent.
 //  3. It keeps the replies until the client has subscribed on the other server, and forwards them there.
 const (
-	// leaveTimeout bounds the whole of it. A client that is not back by then was not going to come.
+	// leaveTimeout bounds each of the last two steps. A client that is not back by then was not going to come.
 	// Clients that have tried all servers that they know wait two seconds and some more before they try again.
 	leaveTimeout = 3 * time.Second
 	leaveLook    = 2 * time.Millisecond
@@ -91,6 +91,16 @@ func (c *conn) leave(reason Reason) {
 	if late := (&lateMessages{reason: reason}); c.leaving.CompareAndSwap(nil, late) {
 		c.client.Leave(late.keep)
 	}
+}
+
+// readRemainder limits how long the input of a leaving client is still read. An upload that is arriving gets twice as long.
+func (c *conn) readRemainder() {
+	c.sock.nc.SetReadDeadline(time.Now().Add(2 * leaveTimeout))
+	time.AfterFunc(leaveTimeout, func() {
+		if !c.Uploading(leaveTimeout) {
+			c.sock.nc.SetReadDeadline(time.Now())
+		}
+	})
 }
 
 // hasPeers reports whether there is another server for clients to go to.

@@ -227,3 +227,30 @@ func TestLeavingClientHasTimeToWrite(t *testing.T) {
 		t.Errorf("elsewhere it got %q, not %q", got, want)
 	}
 }
+
+// An upload on a slow link can take longer than leaveTimeout.
+func TestLeavingClientFinishesItsUpload(t *testing.T) {
+	t.Parallel()
+	const size, piece = 512 << 10, 1 << 10
+	s := start(t, Options{Cluster: "c"})
+	s.SetPeerURLs([]string{"127.0.0.1:1"})
+	p := dial(t, s)
+	p.send(quiet)
+	p.until()
+	c, sent := s.connections()[0], size/2
+	p.send(fmt.Sprintf("PUB a %d\r\n%s", size, strings.Repeat("v", sent)))
+	for end := time.Now().Add(time.Minute); !c.uploading.Load() && time.Now().Before(end); {
+		time.Sleep(leaveLook)
+	}
+	c.leave(ServerShutdown)
+	for end := time.Now().Add(leaveTimeout + leaveSettle); time.Now().Before(end); sent += piece {
+		p.send(strings.Repeat("v", piece))
+		time.Sleep(leavePause / 2)
+	}
+	p.send(strings.Repeat("v", size-sent) + "\r\n")
+	for end := time.Now().Add(leaveTimeout); c.stats.msgs.Load() == 0; time.Sleep(leaveLook) {
+		if time.Now().After(end) {
+			t.Fatal("the message was dropped")
+		}
+	}
+}
