@@ -34,7 +34,7 @@ type Rollback struct {
 	agedOut bool                     // the bucket's TTL is the reason for a skip
 	ttls    map[string]time.Duration // by key; see api.PastEntry.TTL
 	renewed map[string]bool          // the keys that get the bucket's TTL as their own, so that they inherit no other
-	made    time.Time
+	made    time.Time                // not before the server computed ttls, so that no key ends early
 	config  *jetstream.StreamConfig
 
 	shortest time.Duration // see natskv.Bucket.ShortestTTL
@@ -125,12 +125,13 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 	if !b.Retains() {
 		return nil, c.notRetained(ctx, b, filter)
 	}
-	cfg, made := &b.Info.Config, time.Now()
+	cfg, began := &b.Info.Config, time.Now()
 	c.At.txn = nil // Only this filter counts.
 	then, err := c.read(ctx, b, filter)
 	if err != nil {
 		return nil, err
 	}
+	made := time.Now()
 	now, err := Past{c.Client, c.Bucket, new(Moment)}.read(ctx, b, filter)
 	if err != nil {
 		return nil, err
@@ -149,7 +150,7 @@ func (c Past) planFromWindow(ctx context.Context, b *natskv.Bucket, filter strin
 	if err != nil {
 		return nil, err
 	}
-	plan.made, plan.agedOut = made, agedOut(then, plan, b.Info.TimeStamp.Add(time.Since(made)))
+	plan.made, plan.agedOut = made, agedOut(then, plan, b.Info.TimeStamp.Add(time.Since(began)))
 	if slices.ContainsFunc(plan.Skipped, func(s SkippedKey) bool { return s.Reason == "purged" }) {
 		plan.Hints = append(plan.Hints, c.BackupHint(cfg, filter))
 	}

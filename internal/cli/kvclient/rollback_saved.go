@@ -32,10 +32,10 @@ func (c Past) planFromSaved(ctx context.Context, b *natskv.Bucket, filter string
 	if err != nil {
 		return nil, err
 	}
-	made := time.Now()
 	if b, err = b.Reopen(ctx); err != nil { // Reading the backup may have taken long.
 		return nil, Explain(err, c.Bucket, "")
 	}
+	made := time.Now()
 	for i := range then.Entries {
 		then.Entries[i].Age(b.Info.Config.MaxAge, b.Info.TimeStamp)
 	}
