@@ -102,6 +102,11 @@ func (h *host) swept(secrets []string) error {
 	}
 	<-h.turn
 	defer h.free()
+	for _, name := range h.disk.Files() { // A broken sector stays in a file that the server never reads, such as its reserve.
+		if err := h.disk.MendSectors(name); err != nil {
+			return err
+		}
+	}
 	found, err := residue.Find(h.disk, "/data", secrets...)
 	found = slices.DeleteFunc(found, func(line string) bool { return strings.Contains(line, "/identity-lost-") })
 	if err == nil && len(found) > 0 {

@@ -134,6 +134,14 @@ func (f *FS) BreakSector(name string, sector int64) error {
 	})
 }
 
+// MendSectors undoes BreakSector for a file.
+func (f *FS) MendSectors(name string) error {
+	return f.spoil(name, func(n *node) error {
+		n.unreadable = nil
+		return nil
+	})
+}
+
 // TruncateFile cuts a file.
 func (f *FS) TruncateFile(name string, size int64) error {
 	return f.spoil(name, func(n *node) error {
