@@ -17,7 +17,7 @@ func HoldTurn(tx *Tx) (awaited func() bool, end func()) {
 	}, t.leave
 }
 
-// FillReplyWindow takes all room for replies on the connection of b. awaited reports whether a request waits for room.
+// FillReplyWindow fills the reply window of b's connection until end is called. awaited reports whether a request is queued.
 func FillReplyWindow(b *Bucket) (awaited func() bool, end func()) {
 	w := natskv.Shared[replyWindow](b.api.Conn())
 	w.mu.Lock()

@@ -8,7 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// A position in the log of a deleted bucket says nothing about the sweep of its values.
+// A recreated bucket has a new log, so a position in the old one cannot show whether the old values were erased.
 func TestSweepOfARecreatedBucketIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startServer(t, nil)

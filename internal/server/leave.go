@@ -18,7 +18,7 @@ import (
 //  2. It reads and executes what the client has already sent.
 //  3. It keeps the replies until the client has subscribed on the other server, and forwards them there.
 const (
-	// leaveTimeout bounds each of the last two steps. A client that is not back by then was not going to come.
+	// leaveTimeout bounds step 2 (see readRemainder) and step 3. A client that has not reconnected by then is unlikely to.
 	// Clients that have tried all servers that they know wait two seconds and some more before they try again.
 	leaveTimeout = 3 * time.Second
 	leaveLook    = 2 * time.Millisecond
