@@ -40,6 +40,7 @@ type Server struct {
 		isolated bool // see SetIsolated
 		apiLevel int
 
+		unadvertised  func() bool // see SetUnadvertisedPeers
 		webSocketURLs []string
 		lameDuck      bool
 		stopped       bool
