@@ -111,11 +111,7 @@ func (n *node) advertise() error {
 		n.ports.Cluster = portURLs("nats", n.cluster.RouteAddr())
 		n.bound.cluster.set(n.cluster.RouteAddr())
 	}
-	if n.routes == nil {
-		return nil
-	}
-	if n.cfg.Load().Cluster.NoAdvertise {
-		n.front.SetUnadvertisedPeers(n.routes.Connected)
+	if n.routes == nil || n.cfg.Load().Cluster.NoAdvertise {
 		return nil
 	}
 	n.routes.Advertise(n.front.OwnURLs(), n.front.SetPeerURLs)

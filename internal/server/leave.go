@@ -103,20 +103,11 @@ func (c *conn) readRemainder() {
 	})
 }
 
-// SetUnadvertisedPeers replaces SetPeerURLs where clients find the other servers themselves, as through a load balancer.
-// exist reports whether there is such a server.
-func (s *Server) SetUnadvertisedPeers(exist func() bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.unadvertised = exist
-}
-
 // hasPeers reports whether there is another server for clients to go to.
 func (s *Server) hasPeers() bool {
 	s.mu.Lock()
-	advertised, unadvertised := len(s.mu.peerURLs) > 0, s.mu.unadvertised
-	s.mu.Unlock()
-	return advertised || unadvertised != nil && unadvertised()
+	defer s.mu.Unlock()
+	return len(s.mu.peerURLs) > 0
 }
 
 // moved waits until the client is elsewhere and sends its late answers after it. It is the last thing the reader

@@ -40,7 +40,6 @@ type Server struct {
 		isolated bool // see SetIsolated
 		apiLevel int
 
-		unadvertised  func() bool // see SetUnadvertisedPeers
 		webSocketURLs []string
 		lameDuck      bool
 		stopped       bool

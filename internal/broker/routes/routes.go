@@ -129,13 +129,6 @@ func (r *Routes) peerChanged(server uint64, _ string, up bool) {
 	r.tellURLs(&r.leaves)
 }
 
-// Connected reports whether any other server is connected.
-func (r *Routes) Connected() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return len(r.far) > 0
-}
-
 // Advertise announces this server's client URLs. heard is called with the other servers' URLs, immediately and after
 // every change.
 func (r *Routes) Advertise(urls []string, heard func([]string)) { r.advertise(&r.clients, urls, heard) }
