@@ -55,6 +55,7 @@ func TestRestoredServerRestartsItself(t *testing.T) {
 			t.Fatal("the peers do not remember the server's progress")
 		}
 		h.restore(snapshot, server)
+		time.Sleep(10 * time.Second) // The others elect a leader. Without one, the server would keep its seat (ADR 20).
 		h.restarts = true
 		h.start()
 		process := h.now()

@@ -130,7 +130,7 @@ func script(t *testing.T, seed uint64, n int, scenario func(*testing.T, *world))
 			scenario(t, w)
 		}
 		if w.wrong != nil {
-			t.Error(w.wrong)
+			t.Errorf("%s\nlast steps:\n%s", w.wrong, w.lastSteps())
 		}
 	})
 }
