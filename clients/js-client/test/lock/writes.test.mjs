@@ -139,6 +139,7 @@ describe("writes", { concurrency: true, timeout: 60_000 }, () => {
   });
 
   it("in transactions end with a timeout or a signal", async () => {
+    await put("starved", "100"); // On a busy machine, the timeout can pass before the first run.
     await assert.rejects(update(nc, "js", async (tx) => {
       await Promise.all([tx.get("starved"), tx.get("starved.too")]); // A commit at the deadline could be unconfirmed.
       await put("starved", "100");
