@@ -23,62 +23,107 @@ var (
 	churnRate = flag.Int("churn-rate", 500, "keys per second")
 )
 
+const churnLiveKeys = 100
+
 // TestMarkersStayLevel creates and deletes unique keys in a bucket with cleat.compact_after. The first quarter of the run
 // is the warm-up. The last quarter must need no more memory, disk space or time for a listing than the second.
 func TestMarkersStayLevel(t *testing.T) {
 	effort.Long(t)
-	const liveKeys, samples = 100, 120
+	const samples, listings = 120, 4
 	for _, engine := range []string{"file", "rocksdb"} {
 		t.Run(engine, func(t *testing.T) {
 			t.Parallel()
-			check := func(_ any, err error) {
-				t.Helper()
-				if err != nil {
-					t.Fatal(err)
-				}
-			}
-			ctx, server := t.Context(), process.New(t, "")
-			js, err := jetstream.New(server.Connect(t), jetstream.WithDefaultTimeout(time.Minute), jetstream.WithPublishAsyncTimeout(time.Minute),
-				jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) { t.Error(err) }))
-			check(nil, err)
-			settings := map[string]string{"cleat.compact_after": (*churnFor / 20).String()}
-			if engine == "rocksdb" {
-				settings["cleat.storage"] = engine
-			}
-			bucket, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "B", Metadata: settings})
-			check(nil, err)
-			value := make([]byte, 128)
-			for i := range liveKeys {
-				check(bucket.Put(ctx, fmt.Sprint("live.", i), value))
-			}
+			compactAfter := *churnFor / 20
+			b := newChurnBucket(t, engine, compactAfter)
+
+			// A shared machine's speed varies severalfold within minutes, also in CPU time. So a listing is measured
+			// relative to one of a bucket that does not change.
+			reference := newChurnBucket(t, engine, 0)
+			reference.churn(compactAfter)
 
 			var stored, memory, disk, listing []float64
-			for began, keys := time.Now(), 0; len(stored) < samples; time.Sleep(250 * time.Millisecond) {
-				for due := int(time.Since(began).Seconds() * float64(*churnRate)); keys < due; keys++ {
-					subject, patient := fmt.Sprint("$KV.B.job.", keys), jetstream.WithStallWait(time.Minute)
-					check(js.PublishAsync(subject, value, patient))
-					check(js.PublishMsgAsync(&nats.Msg{Subject: subject, Header: nats.Header{"KV-Operation": {"DEL"}}}, patient))
-				}
-				<-js.PublishAsyncComplete()
+			for began := time.Now(); len(stored) < samples; time.Sleep(250 * time.Millisecond) {
+				b.churn(time.Since(began))
 				if time.Since(began) < *churnFor*time.Duration(len(stored)+1)/samples {
 					continue
 				}
-				before := process.CPU(server.Pid()) // The server's CPU time is steadier than the wall clock.
-				if listed, err := bucket.Keys(ctx); err != nil || len(listed) != liveKeys {
-					t.Fatalf("listed %d keys: %v", len(listed), err)
+				status, err := b.kv.Status(t.Context())
+				b.check(nil, err)
+				rss, _ := process.RSS(b.server.Pid())
+				stored, memory, disk = append(stored, float64(status.Values())), append(memory, float64(rss>>20)), append(disk, mibBelow(b.server.Dir))
+
+				var cpu, referenceCPU time.Duration
+				for range listings { // One listing takes only a few ticks of the CPU clock.
+					cpu += b.listingCPU()
+					referenceCPU += reference.listingCPU()
 				}
-				listing = append(listing, (process.CPU(server.Pid())-before).Seconds()*1000)
-				status, err := bucket.Status(ctx)
-				check(nil, err)
-				rss, _ := process.RSS(server.Pid())
-				stored, memory, disk = append(stored, float64(status.Values())), append(memory, float64(rss>>20)), append(disk, mibBelow(server.Dir))
+				listing = append(listing, 100*cpu.Seconds()/referenceCPU.Seconds())
 			}
 			checkLevel(t, "stored revisions", stored, 1.15)
 			checkLevel(t, "memory, MiB", memory, 1.25)
 			checkLevel(t, "disk, MiB", disk, 1.5) // Log segments come and go.
-			checkLevel(t, "CPU of a listing, ms", listing, 1.5)
+			checkLevel(t, "CPU of a listing, % of the reference", listing, 1.5)
 		})
 	}
+}
+
+// churnBucket is a bucket with churnLiveKeys values, on a server of its own.
+type churnBucket struct {
+	t       *testing.T
+	server  *process.Server
+	js      jetstream.JetStream
+	kv      jetstream.KeyValue
+	deleted int
+}
+
+// newChurnBucket starts the server. If compactAfter is zero, the bucket keeps its markers.
+func newChurnBucket(t *testing.T, engine string, compactAfter time.Duration) *churnBucket {
+	b := &churnBucket{t: t, server: process.New(t, "")}
+	var err error
+	b.js, err = jetstream.New(b.server.Connect(t), jetstream.WithDefaultTimeout(time.Minute), jetstream.WithPublishAsyncTimeout(time.Minute),
+		jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) { t.Error(err) }))
+	b.check(nil, err)
+	settings := map[string]string{}
+	if compactAfter > 0 {
+		settings["cleat.compact_after"] = compactAfter.String()
+	}
+	if engine == "rocksdb" {
+		settings["cleat.storage"] = engine
+	}
+	b.kv, err = b.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", Metadata: settings})
+	b.check(nil, err)
+	for i := range churnLiveKeys {
+		b.check(b.kv.Put(t.Context(), fmt.Sprint("live.", i), make([]byte, 128)))
+	}
+	return b
+}
+
+func (b *churnBucket) check(_ any, err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+// churn creates and deletes the keys that are due after the elapsed time.
+func (b *churnBucket) churn(elapsed time.Duration) {
+	value, patient := make([]byte, 128), jetstream.WithStallWait(time.Minute)
+	for due := int(elapsed.Seconds() * float64(*churnRate)); b.deleted < due; b.deleted++ {
+		subject := fmt.Sprint("$KV.B.job.", b.deleted)
+		b.check(b.js.PublishAsync(subject, value, patient))
+		b.check(b.js.PublishMsgAsync(&nats.Msg{Subject: subject, Header: nats.Header{"KV-Operation": {"DEL"}}}, patient))
+	}
+	<-b.js.PublishAsyncComplete()
+}
+
+// listingCPU lists the keys, and returns the server's CPU time for it.
+func (b *churnBucket) listingCPU() time.Duration {
+	before := process.CPU(b.server.Pid())
+	listed, err := b.kv.Keys(b.t.Context())
+	if err != nil || len(listed) != churnLiveKeys {
+		b.t.Fatalf("listed %d keys: %v", len(listed), err)
+	}
+	return process.CPU(b.server.Pid()) - before
 }
 
 // checkLevel compares the medians of the last and the second quarter. Without compaction, their ratio would be 7 to 3.
