@@ -23,6 +23,7 @@ var (
 	churnRate = flag.Int("churn-rate", 500, "keys per second")
 )
 
+// churnLiveKeys is the number of keys that are never deleted.
 const churnLiveKeys = 100
 
 // TestMarkersStayLevel creates and deletes unique keys in a bucket with cleat.compact_after. The first quarter of the run
@@ -36,8 +37,8 @@ func TestMarkersStayLevel(t *testing.T) {
 			compactAfter := *churnFor / 20
 			b := newChurnBucket(t, engine, compactAfter)
 
-			// A shared machine's speed varies severalfold within minutes, also in CPU time. So a listing is measured
-			// relative to one of a bucket that does not change.
+			// On a shared machine, the CPU time of the same work varies severalfold within minutes. Each sample is therefore
+			// divided by the time for a reference bucket, which has about as many markers and never changes.
 			reference := newChurnBucket(t, engine, 0)
 			reference.churn(compactAfter)
 
@@ -76,7 +77,7 @@ type churnBucket struct {
 	deleted int
 }
 
-// newChurnBucket starts the server. If compactAfter is zero, the bucket keeps its markers.
+// newChurnBucket starts a server and creates the bucket. If compactAfter is zero, the bucket keeps its markers.
 func newChurnBucket(t *testing.T, engine string, compactAfter time.Duration) *churnBucket {
 	b := &churnBucket{t: t, server: process.New(t, "")}
 	var err error
@@ -105,7 +106,7 @@ func (b *churnBucket) check(_ any, err error) {
 	}
 }
 
-// churn creates and deletes the keys that are due after the elapsed time.
+// churn creates and deletes unique keys until their total is elapsed times churnRate.
 func (b *churnBucket) churn(elapsed time.Duration) {
 	value, patient := make([]byte, 128), jetstream.WithStallWait(time.Minute)
 	for due := int(elapsed.Seconds() * float64(*churnRate)); b.deleted < due; b.deleted++ {
